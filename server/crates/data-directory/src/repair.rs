@@ -304,13 +304,13 @@ pub fn quarantine_directories(
     parent: &Path,
     include_latest: bool,
 ) -> Vec<PathBuf> {
-    let last = health.totals().repairs;
-    let is_listed = |name: &str| {
+    let latest_repair = health.totals().repairs;
+    let is_included = |name: &str| {
         let number =
             name.strip_prefix(QUARANTINE_PREFIX).and_then(|number| number.parse::<u64>().ok());
-        number.is_some_and(|number| include_latest || number != last)
+        number.is_some_and(|number| include_latest || number != latest_repair)
     };
     let entries = fs::read_dir(parent).into_iter().flatten().flatten();
-    let listed = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_listed));
-    listed.map(|entry| entry.path()).collect()
+    let included = entries.filter(|entry| entry.file_name().to_str().is_some_and(is_included));
+    included.map(|entry| entry.path()).collect()
 }

@@ -204,9 +204,9 @@ fn new_member(
     // Treat committed membership changes that directly follow the applied index as applied. Every log starts with such
     // entries, so even a member that was killed right after bootstrap gets an applied position.
     let commit_index = log.state.commit.unwrap_or_default();
-    let is_change =
+    let is_committed_conf_change =
         |entry: &&EtcdEntry| entry.kind == Some(CONF_CHANGE) && entry.index <= Some(commit_index);
-    let change_count = log.entries.iter().take_while(is_change).count();
+    let change_count = log.entries.iter().take_while(is_committed_conf_change).count();
     let (changes, entries) = log.entries.split_at(change_count);
     let changes = translate(changes, &mut member_list, lease_ttl_min)?;
     let position = match changes.last() {

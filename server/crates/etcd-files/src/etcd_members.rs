@@ -85,11 +85,11 @@ pub fn read_members(database: &BoltFile) -> Result<MemberList, ImportError> {
         let stored: StoredConfState = serde_json::from_slice(&stored)
             .map_err(|error| damaged(format!("confState is damaged ({error})")))?;
         let voters = BTreeSet::from_iter(stored.voters);
-        let all: BTreeSet<u64> = voters.iter().copied().chain(stored.learners).collect();
+        let member_ids: BTreeSet<u64> = voters.iter().copied().chain(stored.learners).collect();
         let members = &mut member_list.members;
         // After a restore by etcd 3.5, `confState` still lists the members of the old cluster.
-        if !voters.is_empty() && all.iter().all(|id| members.contains_key(&MemberId(*id))) {
-            members.retain(|id, _| all.contains(&id.0));
+        if !voters.is_empty() && member_ids.iter().all(|id| members.contains_key(&MemberId(*id))) {
+            members.retain(|id, _| member_ids.contains(&id.0));
             for (id, member) in members {
                 member.is_learner = !voters.contains(&id.0);
             }

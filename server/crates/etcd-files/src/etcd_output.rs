@@ -120,12 +120,12 @@ impl EtcdRestore {
     ) -> Result<(), ImportError> {
         let mut rows: std::collections::BTreeMap<Vec<u8>, Vec<u8>> =
             database.rows("meta")?.into_iter().collect();
-        let voters = StoredConfState {
+        let conf_state = StoredConfState {
             voters: self.members.iter().map(|member| member.id).collect(),
             ..StoredConfState::default()
         };
         let index = self.members.len() as u64;
-        rows.insert(b"confState".to_vec(), to_json(&voters));
+        rows.insert(b"confState".to_vec(), to_json(&conf_state));
         rows.insert(b"consistent_index".to_vec(), index.to_be_bytes().to_vec());
         rows.insert(b"term".to_vec(), 1u64.to_be_bytes().to_vec());
         rows.remove(&b"storageVersion"[..]);

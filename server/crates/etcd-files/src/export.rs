@@ -182,10 +182,10 @@ impl SmallBuckets {
                 .map(|member| member.id)
                 .collect()
         };
-        let members =
+        let conf_state =
             StoredConfState { voters: ids(false), learners: ids(true), auto_leave: false };
-        let members = serde_json::to_vec(&members).expect("serialization cannot fail");
-        self.put("meta", b"confState", members);
+        let conf_state = serde_json::to_vec(&conf_state).expect("serialization cannot fail");
+        self.put("meta", b"confState", conf_state);
         let version = member_list.snapshot_storage_version().into_bytes();
         self.put("meta", b"storageVersion", version);
         Ok(())

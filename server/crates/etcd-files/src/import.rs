@@ -117,8 +117,8 @@ pub fn import(
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
-        for part in SUBDIRECTORIES.iter().chain([&LOG]) {
-            remove(&target.member_directory.join(part))?;
+        for name in SUBDIRECTORIES.iter().chain([&LOG]) {
+            remove(&target.member_directory.join(name))?;
         }
         if let Some(directory) = target.wal_directory {
             remove_partial_log(directory)?;
@@ -135,8 +135,8 @@ pub fn import(
             rename(&staging.join(LOG), &target.member_directory.join(LOG))?;
         }
     }
-    for part in SUBDIRECTORIES {
-        rename(&staging.join(part), &target.member_directory.join(part))?;
+    for name in SUBDIRECTORIES {
+        rename(&staging.join(name), &target.member_directory.join(name))?;
     }
     sync_directory(target.member_directory)?;
     identity_file::write(target.member_directory, &member.identity)
@@ -150,10 +150,10 @@ fn check_no_existing_store(
     database: &BoltFile,
     target: &ImportTarget<'_>,
 ) -> Result<(), ImportError> {
-    let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut all| all.next().is_some());
-    let parts = SUBDIRECTORIES.iter().chain([&LOG]).map(|part| target.member_directory.join(part));
+    let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut dir| dir.next().is_some());
+    let paths = SUBDIRECTORIES.iter().chain([&LOG]).map(|name| target.member_directory.join(name));
     let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
-    match parts.filter(has_files).chain(log.map(Path::to_owned)).next() {
+    match paths.filter(has_files).chain(log.map(Path::to_owned)).next() {
         None => Ok(()),
         Some(existing) => Err(ImportError::Rejected(format!(
             "there are two stores, {} and {}: a restore needs empty directories",
@@ -248,8 +248,8 @@ fn copy_buckets(
     engine: &SharedEngine,
     progress: &mut dyn FnMut(u64),
 ) -> Result<StoreRevisions, ImportError> {
-    let compactions = CompactRevisions::read(database)?;
-    let mut compact_revision = compactions.scheduled.max(compactions.finished);
+    let compact_revisions = CompactRevisions::read(database)?;
+    let mut compact_revision = compact_revisions.scheduled.max(compact_revisions.finished);
     let last = last_revision(database)?;
     let bumped_revision = (member.revision_bump > 0).then(|| last + member.revision_bump);
     compact_revision = compact_revision.max(bumped_revision.unwrap_or(compact_revision));
@@ -271,7 +271,7 @@ fn copy_buckets(
     let revisions = StoreRevisions {
         revision: bumped_revision.unwrap_or(last).max(compact_revision).max(1),
         compact_revision,
-        finished_compact_revision: compactions.finished,
+        finished_compact_revision: compact_revisions.finished,
     };
     importer.finish(revisions)?;
     Ok(revisions)

@@ -303,10 +303,10 @@ impl BoltFile {
         visit: &mut Visitor<'_>,
     ) -> Result<(), FileError> {
         walk.last_key.clear();
-        let mut rows = |_: u64, element: LeafElement<'_>| visit(element.key, element.value);
+        let mut visit_row = |_: u64, element: LeafElement<'_>| visit(element.key, element.value);
         match bucket {
-            Bucket::Root(root) => self.scan_tree(*root, 0, walk, &mut rows).map(|_| ()),
-            Bucket::Inline(leaf) => self.scan_leaf(0, leaf, walk, &mut rows).map(|_| ()),
+            Bucket::Root(root) => self.scan_tree(*root, 0, walk, &mut visit_row).map(|_| ()),
+            Bucket::Inline(leaf) => self.scan_leaf(0, leaf, walk, &mut visit_row).map(|_| ()),
         }
     }
 
@@ -400,9 +400,9 @@ impl BoltFile {
         if count > self.meta.pages - page || length > PAGE_BYTES_MAX {
             return Err(self.damaged_page(page, "a page is longer than the database"));
         }
-        for part in page..page + count {
-            if !walk.mark(part) {
-                return Err(self.damaged_page(part, "multiple references"));
+        for page_id in page..page + count {
+            if !walk.mark(page_id) {
+                return Err(self.damaged_page(page_id, "multiple references"));
             }
         }
         if count > 1 {

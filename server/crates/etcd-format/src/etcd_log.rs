@@ -375,7 +375,7 @@ fn parse_sequence(name: &str) -> Option<u64> {
 struct LogFile {
     path: PathBuf,
     reader: BufReader<File>,
-    bytes: u64,
+    file_bytes: u64,
     offset: u64,
     checksum: u32,
     has_torn_tail: bool,
@@ -385,11 +385,11 @@ impl LogFile {
     fn open(path: &Path, checksum: u32) -> Result<Self, FileError> {
         let io = |source| FileError::Io { verb: "open", path: path.to_owned(), source };
         let file = File::open(path).map_err(io)?;
-        let bytes = file.metadata().map_err(io)?.len();
+        let file_bytes = file.metadata().map_err(io)?.len();
         Ok(Self {
             path: path.to_owned(),
             reader: BufReader::new(file),
-            bytes,
+            file_bytes,
             offset: 0,
             checksum,
             has_torn_tail: false,
@@ -415,7 +415,7 @@ impl LogFile {
     }
 
     fn read(&mut self, length: u64) -> Result<Option<Vec<u8>>, FileError> {
-        if length > self.bytes - self.offset.min(self.bytes) {
+        if length > self.file_bytes - self.offset.min(self.file_bytes) {
             return Ok(None);
         }
         let mut bytes = vec![0; length as usize];
@@ -429,7 +429,7 @@ impl LogFile {
 
     /// The next record; `None` at the end of the file.
     fn next(&mut self, is_last_file: bool) -> Result<Option<Record>, FileError> {
-        if self.offset == self.bytes {
+        if self.offset == self.file_bytes {
             return Ok(None);
         }
         let Some(length) = self.read(8)? else {

@@ -208,13 +208,13 @@ mod log {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let (log, _) = write(directory.path());
         for applied_index in 0..=2 {
-            let read = EtcdLog::read(&log, applied_index, |_| true).expect("an intact log");
-            assert_eq!((read.member_id, read.cluster_id), (7, 9));
-            assert_eq!(read.entries.len() as u64, 2 - applied_index);
-            assert_eq!(read.applied_term, (applied_index > 0).then_some(1));
-            assert_eq!(read.state.commit, Some(2));
-            assert_eq!(read.snapshot_index, 2);
-            assert!(!read.has_torn_tail);
+            let parsed = EtcdLog::read(&log, applied_index, |_| true).expect("an intact log");
+            assert_eq!((parsed.member_id, parsed.cluster_id), (7, 9));
+            assert_eq!(parsed.entries.len() as u64, 2 - applied_index);
+            assert_eq!(parsed.applied_term, (applied_index > 0).then_some(1));
+            assert_eq!(parsed.state.commit, Some(2));
+            assert_eq!(parsed.snapshot_index, 2);
+            assert!(!parsed.has_torn_tail);
         }
     }
 
@@ -235,8 +235,8 @@ mod log {
             assert!(EtcdLog::read(&log, 0, |_| true).is_err() || at != payload);
         }
         std::fs::write(&file, &intact[..end - 9]).expect("the file is accessible");
-        let read = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
-        assert!(read.has_torn_tail);
+        let parsed = EtcdLog::read(&log, 0, |_| true).expect("a log that ends early");
+        assert!(parsed.has_torn_tail);
         std::fs::remove_file(&file).expect("the file is accessible");
         let error = EtcdLog::read(&log, 0, |_| true).expect_err("no log");
         assert!(error.to_string().contains("it has no .wal files"), "{error}");

@@ -109,11 +109,11 @@ export const gettingStarted = (isReadOnly) => [
 // Replaces only the children that differ, to preserve hover state and focus.
 export function patch(parent, children) {
   const old = [...parent.children];
-  for (const [at, child] of children.entries()) {
-    if (!old[at]) parent.append(child);
-    else if (!old[at].isEqualNode(child)) old[at].replaceWith(child);
+  for (const [index, child] of children.entries()) {
+    if (!old[index]) parent.append(child);
+    else if (!old[index].isEqualNode(child)) old[index].replaceWith(child);
   }
-  for (const rest of old.slice(children.length)) rest.remove();
+  for (const extra of old.slice(children.length)) extra.remove();
 }
 
 // Returns a table. Rows are lists of cells. A column whose heading begins with a space is right-aligned.
@@ -143,21 +143,21 @@ export function table(caption, headers, rows) {
 
 // Runs a form's action, and shows its progress in the form. The fields are read-only until the action is done.
 export async function submitForm(form, work) {
-  const [state, button] = ["[role=status]", "footer > :last-child"].map((part) => form.querySelector(part));
+  const [statusLine, button] = ["[role=status]", "footer > :last-child"].map((query) => form.querySelector(query));
   if (button.ariaBusy === "true") return false;
   const setBusy = (isBusy) => {
     button.ariaBusy = String(isBusy);
     for (const field of form.elements) field.readOnly = isBusy;
   };
   setBusy(true);
-  state.textContent = "Waiting for the cluster to confirm. This can no longer be cancelled.";
+  statusLine.textContent = "Waiting for the cluster to confirm. This can no longer be cancelled.";
   try {
     await work((text) => {
-      state.textContent = text;
+      statusLine.textContent = text;
     });
     return true;
   } catch (error) {
-    state.replaceChildren(h("strong.bad", error.message), ...(error.details ?? []));
+    statusLine.replaceChildren(h("strong.bad", error.message), ...(error.details ?? []));
     return false;
   } finally {
     setBusy(false);
@@ -168,14 +168,14 @@ export async function submitForm(form, work) {
 // fields' values, or null if the user cancelled.
 export function openDialog(title, text, action, fields, isDangerous, work) {
   const closed = new AbortController();
-  const input = () => Object.fromEntries(new FormData(form));
+  const values = () => Object.fromEntries(new FormData(form));
   const preventCloseIfDirty = (event) => {
     if (form.querySelector("textarea")?.value) event.preventDefault();
   };
   const submit = async (event) => {
     if (!work) return;
     event.preventDefault();
-    if (await submitForm(form, (report) => work(input(), report, closed.signal))) dialog.close("yes");
+    if (await submitForm(form, (report) => work(values(), report, closed.signal))) dialog.close("yes");
   };
   const form = h(
     "form",
@@ -209,7 +209,7 @@ export function openDialog(title, text, action, fields, isDangerous, work) {
       () => {
         closed.abort();
         dialog.remove();
-        resolve(dialog.returnValue ? input() : null);
+        resolve(dialog.returnValue ? values() : null);
       },
       { once: true },
     );

@@ -24,17 +24,17 @@ const revisionTime = (revision, timestamp) =>
 // Calls a function of archive.js, if an archiver is connected. If the call fails, the cluster's own data is still
 // shown.
 const fromArchive = ({ status, signal, reportError }, name, ...rest) =>
-  status.history && import("./archive.js").then((archived) => archived[name](...rest, signal)).catch(reportError);
+  status.history && import("./archive.js").then((archive) => archive[name](...rest, signal)).catch(reportError);
 const leaseText = ({ lease }) => (lease === "0" ? "no lease" : `lease ${BigInt(lease).toString(16)}`);
 
 // Replaces a view's content, and restores the focus to the value or to the control with the same label.
 function replace(main, children) {
-  const name = ({ tagName, textContent }) => (tagName === "PRE" ? tagName : textContent);
-  const focused = main.contains(document.activeElement) && name(document.activeElement);
+  const labelOf = ({ tagName, textContent }) => (tagName === "PRE" ? tagName : textContent);
+  const focused = main.contains(document.activeElement) && labelOf(document.activeElement);
   main.replaceChildren(...children.filter(Boolean));
   if (focused)
     [...main.querySelectorAll("a, button, select, summary, pre")]
-      .find((element) => name(element) === focused)
+      .find((element) => labelOf(element) === focused)
       ?.focus({ preventScroll: true });
 }
 
@@ -46,37 +46,37 @@ function renderLine([mark, line], sign = "") {
 
 // Renders a value, truncated to LINES_MAX lines.
 function renderValue(lines) {
-  const rest = lines.length - LINES_MAX;
+  const omitted = lines.length - LINES_MAX;
   return h(
     "pre",
     { tabindex: 0 },
     lines.slice(0, LINES_MAX).map((line) => renderLine(line)),
-    rest > 0 && `… ${count(rest, "line")} more. Use Copy to get all of them.`,
+    omitted > 0 && `… ${count(omitted, "line")} more. Use Copy to get all of them.`,
   );
 }
 const unmarkedLines = (text) => text.split("\n").map((line) => [" ", line]);
 
-// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a redraw, `before` is the
+// Shows a key and keeps it up to date. A failed read is retried at the next status poll. On a redraw, `oldText` is the
 // previous value as text, which is used to highlight the changed lines.
-export function showKey(view, key, before) {
+export function showKey(view, key, oldText) {
   const { signal, reportError } = view;
   const retry = () => {
     reportError();
-    showKey(view, key, before);
+    showKey(view, key, oldText);
   };
-  draw(view, key, before).catch((error) => {
+  draw(view, key, oldText).catch((error) => {
     reportError(error);
     if (error.status !== 403) document.addEventListener("status", retry, { once: true, signal });
   });
 }
 
-async function draw(view, key, before) {
+async function draw(view, key, oldText) {
   const { main, parameters, signal, reportError, isReadOnly } = view;
   const entry = await store.read(key, 0, signal);
   if (!entry) {
     const last = (await store.readDeleted(key, signal)) || (await fromArchive(view, "deleted", key));
     const canUndo = last && view.status.history;
-    const versions = last && (await history(view, key, last, before !== undefined));
+    const versions = last && (await history(view, key, last, oldText !== undefined));
     signal.throwIfAborted();
     replace(main, [
       h("h1", last ? "This key has been deleted." : "There is no such key."),
@@ -121,10 +121,10 @@ async function draw(view, key, before) {
       h("button.danger", { onclick: () => remove(key, entry, object).catch(reportError) }, "Delete"),
     ],
   ];
-  const lines = before === undefined ? unmarkedLines(text) : diffLines(before, text).filter(([mark]) => mark !== "-");
+  const lines = oldText === undefined ? unmarkedLines(text) : diffLines(oldText, text).filter(([mark]) => mark !== "-");
   const content =
     activeTab === "history"
-      ? await history(view, key, entry, before !== undefined)
+      ? await history(view, key, entry, oldText !== undefined)
       : activeTab === "edit"
         ? editor(view, key, entry, object)
         : renderValue(lines);
@@ -198,10 +198,10 @@ async function history(view, key, latest, isRedraw) {
   const needsMore = () => versions.length <= limit && versions.at(-1).version > 1;
   let isCompacted = false;
   while (needsMore() && !isCompacted) {
-    const before = await store.read(key, versions.at(-1).revision - 1n, signal).catch((error) => {
+    const previous = await store.read(key, versions.at(-1).revision - 1n, signal).catch((error) => {
       if (!error.message?.includes("compacted")) throw error;
     });
-    if (before) versions.push(before);
+    if (previous) versions.push(previous);
     else isCompacted = true;
   }
   while (needsMore()) {
@@ -238,9 +238,9 @@ async function history(view, key, latest, isRedraw) {
   return h(
     "ol.history",
     versions.slice(0, limit).map((version, index) => {
-      const before = versions[index + 1];
-      const title = before
-        ? summary(before.bytes, version.bytes)
+      const previous = versions[index + 1];
+      const title = previous
+        ? summary(previous.bytes, version.bytes)
         : version.version === 1
           ? "created"
           : "earlier versions are compacted";
@@ -261,8 +261,8 @@ async function history(view, key, latest, isRedraw) {
         if (!details.open || content.childElementCount) return;
         const isDeleted = version === latest && latest.deleted;
         content.append(
-          before && !isDeleted
-            ? renderDiff(before, version)
+          previous && !isDeleted
+            ? renderDiff(previous, version)
             : renderValue(unmarkedLines(availableFormats(version.bytes)[0][1]())),
         );
         if ((index > 0 || isDeleted) && !isReadOnly)

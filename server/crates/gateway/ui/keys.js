@@ -63,14 +63,14 @@ export async function show({ main, parameters: initialParameters, signal, status
   const total = h("p.soft", { "aria-live": "polite" });
   const list = h("ul", { "aria-label": "Keys" });
   const detailPane = h("article");
-  const add =
+  const newKeyButton =
     !isReadOnly &&
     h("button", { type: "button", onclick: () => create(inputKey(search)).catch(reportError) }, "New key");
   main.append(
     h("section.prefixes", h("div.heads", headers), tree),
     h(
       "section.names",
-      h("form", { role: "search", onsubmit: (event) => event.preventDefault() }, search, add),
+      h("form", { role: "search", onsubmit: (event) => event.preventDefault() }, search, newKeyButton),
       total,
       list,
     ),
@@ -81,11 +81,11 @@ export async function show({ main, parameters: initialParameters, signal, status
 
   async function rows(parent, level) {
     if (!prefixCache.has(parent)) prefixCache.set(parent, store.prefixes(parent, signal));
-    const all = await prefixCache.get(parent).catch((error) => {
+    const unsorted = await prefixCache.get(parent).catch((error) => {
       prefixCache.delete(parent);
       throw error;
     });
-    const prefixes = all.toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
+    const prefixes = unsorted.toSorted((a, b) => (sort === "id" ? 0 : b[sort] - a[sort]));
     const largest = Math.max(...prefixes.map(({ bytes }) => bytes), 1);
     const nodes = await Promise.all(
       prefixes.map(async ({ id, keys, bytes, isEstimate, hasChildren }) => {
@@ -123,14 +123,14 @@ export async function show({ main, parameters: initialParameters, signal, status
   async function drawTree() {
     latestRender += 1;
     const renderId = latestRender;
-    const all = await rows("", 1).catch((error) => {
+    const treeRows = await rows("", 1).catch((error) => {
       // A user who may read only one prefix cannot load the tree, but can still list and read those keys.
       if (error.status !== 403) throw error;
       tree.hidden = true;
       return [];
     });
     if (renderId !== latestRender) return;
-    updateList(tree, all, prefix);
+    updateList(tree, treeRows, prefix);
     for (const head of headers) head.ariaPressed = String(head.value === sort);
   }
 
@@ -167,18 +167,18 @@ export async function show({ main, parameters: initialParameters, signal, status
     let page = null;
     try {
       do {
-        const next = () =>
+        const fetchPage = () =>
           store.names(
             isPrefix ? text : "",
             isPrefix ? "" : text,
             matching.at(-1)?.key ?? "",
             AbortSignal.any([signal, superseded]),
           );
-        page = await next().catch((error) => {
+        page = await fetchPage().catch((error) => {
           // A word search reads all keys. If permission is denied, retry with the text as a prefix.
           if (isPrefix || error.status !== 403) throw error;
           isPrefix = true;
-          return next();
+          return fetchPage();
         });
         matching.push(...page.items);
       } while (page.items.length === PAGE_SIZE && matching.length < minimum);
@@ -193,8 +193,8 @@ export async function show({ main, parameters: initialParameters, signal, status
     }
     list.hidden = !page;
     names = page ? matching : [];
-    const begin = isPrefix ? prefixOf(text).length : 0;
-    const current = new URLSearchParams(location.hash.split("?")[1]).get("key");
+    const nameStart = isPrefix ? prefixOf(text).length : 0;
+    const selectedKey = new URLSearchParams(location.hash.split("?")[1]).get("key");
     const items = names.map(({ key, bytes }) =>
       h(
         "li",
@@ -204,12 +204,12 @@ export async function show({ main, parameters: initialParameters, signal, status
             id: key,
             href: link({ key, prefix: prefixOf(key) === prefix ? undefined : prefix }),
             tabindex: -1,
-            "aria-current": String(key === current),
+            "aria-current": String(key === selectedKey),
           },
           h(
             "span.name",
-            h("span.soft", prefixOf(key).slice(begin)),
-            h("b", key.slice(Math.max(begin, prefixOf(key).length))),
+            h("span.soft", prefixOf(key).slice(nameStart)),
+            h("b", key.slice(Math.max(nameStart, prefixOf(key).length))),
           ),
           h("span.soft", size(bytes)),
         ),
@@ -219,7 +219,7 @@ export async function show({ main, parameters: initialParameters, signal, status
       items.push(
         h("li", h("button.quiet", { onclick: () => drawMore().catch(reportError) }, `Show ${PAGE_SIZE} more`)),
       );
-    updateList(list, items, current);
+    updateList(list, items, selectedKey);
     const summary = page ? count(page.count, "key") : FORBIDDEN_MESSAGE;
     // Update only on change, because screen readers announce every update.
     if (total.textContent !== summary) total.textContent = summary;
@@ -266,10 +266,10 @@ export async function show({ main, parameters: initialParameters, signal, status
     document.addEventListener(
       "status",
       async ({ detail }) => {
-        const begin = performance.now();
+        const start = performance.now();
         if (
           detail.revision === revision ||
-          begin < nextRefreshAt ||
+          start < nextRefreshAt ||
           document.hidden ||
           element.ariaBusy === "true" ||
           !element.checkVisibility()
@@ -283,7 +283,7 @@ export async function show({ main, parameters: initialParameters, signal, status
           reportError(error);
         }
         const end = performance.now();
-        nextRefreshAt = end + BACKOFF_FACTOR * (end - begin);
+        nextRefreshAt = end + BACKOFF_FACTOR * (end - start);
       },
       { signal },
     );

@@ -27,7 +27,7 @@ export async function inflate(bytes) {
   // The length of the content comes first, as a varint.
   const stream = new Blob([body.subarray(body.findIndex((byte) => byte < 0x80) + 1)]).stream();
   let length = 0;
-  const limit = new TransformStream({
+  const sizeLimiter = new TransformStream({
     transform(part, output) {
       length += part.length;
       if (length > INFLATED_BYTES_MAX) throw new RangeError("the inflated value is too large");
@@ -35,10 +35,10 @@ export async function inflate(bytes) {
     },
   });
   try {
-    const plain = await new Response(
-      stream.pipeThrough(new DecompressionStream("deflate-raw")).pipeThrough(limit),
+    const decompressed = await new Response(
+      stream.pipeThrough(new DecompressionStream("deflate-raw")).pipeThrough(sizeLimiter),
     ).arrayBuffer();
-    inflated.set(bytes, new Uint8Array(plain));
+    inflated.set(bytes, new Uint8Array(decompressed));
   } catch {
     // A damaged frame is shown as hex.
   }

@@ -14,7 +14,7 @@ async function loadLeases(signal) {
   const responses = await Promise.all(
     leases.slice(0, LEASES_MAX).map(({ ID }) => call("lease/timetolive", { ID, keys: true }, signal)),
   );
-  const all = responses
+  const active = responses
     .filter(({ TTL = 0 }) => TTL > 0)
     .map(({ ID, TTL, grantedTTL, keys = [] }) => ({
       id: ID,
@@ -22,7 +22,7 @@ async function loadLeases(signal) {
       grantedTtl: Number(grantedTTL),
       keys: keys.map((key) => formatKey(fromBase64(key))),
     }));
-  return { total: leases.length, all: all.sort((a, b) => (a.keys[0] ?? "~").localeCompare(b.keys[0] ?? "~")) };
+  return { total: leases.length, active: active.sort((a, b) => (a.keys[0] ?? "~").localeCompare(b.keys[0] ?? "~")) };
 }
 
 export async function show({ main, signal, reportError, isReadOnly }) {
@@ -66,20 +66,20 @@ export async function show({ main, signal, reportError, isReadOnly }) {
       ]);
       return;
     }
-    const { total, all } = result;
-    const keys = all.reduce((sum, lease) => sum + lease.keys.length, 0);
+    const { total, active } = result;
+    const keyCount = active.reduce((sum, lease) => sum + lease.keys.length, 0);
     const headline =
       total > LEASES_MAX
         ? `${count(total, "lease")}. Showing ${LEASES_MAX} of them.`
-        : all.length
-          ? `${count(all.length, "lease")} ${all.length === 1 ? "keeps" : "keep"} ${count(keys, "key")} alive.`
+        : active.length
+          ? `${count(active.length, "lease")} ${active.length === 1 ? "keeps" : "keep"} ${count(keyCount, "key")} alive.`
           : "There are no leases.";
     const focused = document.activeElement.id;
     patch(main, [
       h("h1", headline),
       h("p", "A running client keeps renewing its lease. When the lease expires, its keys are deleted."),
-      all.length
-        ? table("Leases", ["Keys", "Time left", "Lease", ""], all.map(row))
+      active.length
+        ? table("Leases", ["Keys", "Time left", "Lease", ""], active.map(row))
         : steps(["metastorectl lease grant 60", "metastorectl put --lease=ID services/web 10.0.0.7"]),
     ]);
     document.getElementById(focused)?.focus({ preventScroll: true });

@@ -162,7 +162,7 @@ function ring(members, colours = []) {
   return h(
     "svg.ring",
     { viewBox: "0 0 24 24", "aria-hidden": "true" },
-    members.map(({ role, isUp }, at) =>
+    members.map(({ role, isUp }, index) =>
       h(isUp ? "circle" : "circle.lost", {
         cx: 12,
         cy: 12,
@@ -172,7 +172,7 @@ function ring(members, colours = []) {
         pathLength: 100,
         stroke: colours[Number(isUp)],
         "stroke-dasharray": `${length - gap} ${100 - length + gap}`,
-        "stroke-dashoffset": 25 - at * length - gap / 2,
+        "stroke-dashoffset": 25 - index * length - gap / 2,
       }),
     ),
   );
@@ -226,11 +226,11 @@ function render() {
       hasQuorum && isReady && !alarms.length && !corruption && !isUnresponsive ? "#12a594" : "#e5484d",
     ]),
   );
-  const address = `data:image/svg+xml,${encodeURIComponent(image)}`;
+  const iconUrl = `data:image/svg+xml,${encodeURIComponent(image)}`;
   const icon = document.querySelector("link[rel=icon]");
   const brand = document.querySelector("#brand");
-  if (icon.href === address && brand.textContent === name + badge) return;
-  icon.href = address;
+  if (icon.href === iconUrl && brand.textContent === name + badge) return;
+  icon.href = iconUrl;
   brand.replaceChildren(ring(members), h("strong", name), h("span.bad", badge));
 }
 

@@ -26,7 +26,7 @@ async function download(report, signal) {
 }
 
 export async function show({ main, parameters, signal, reportError, status, isReadOnly }) {
-  const state = h("p", { role: "status" });
+  const statusLine = h("p", { role: "status" });
   let actionStatus = "";
   // Shows the status of the last action. If no action is running, also shows the cluster's worst problem.
   function renderState() {
@@ -35,7 +35,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
       ? [problem[1], " ", h("a", { href: "#/overview" }, "See what to do")]
       : "No action is needed.";
     const next = h("p", actionStatus, " ", !actionStatus.endsWith("…") && advice);
-    if (state.textContent !== next.textContent) state.replaceChildren(...next.childNodes);
+    if (statusLine.textContent !== next.textContent) statusLine.replaceChildren(...next.childNodes);
   }
   const report = (text) => {
     actionStatus = text;
@@ -47,7 +47,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
     const [down, up] = [false, true].map((isUp) => members.filter((member) => member.isUp === isUp));
     const local = members.find(({ id }) => id === status.member);
     const leader = up.find(({ role }) => role === "leader");
-    const others = up.filter((member) => member !== leader && member.isVoter);
+    const followers = up.filter((member) => member !== leader && member.isVoter);
     const dropdown = (label, name, options) =>
       h(
         "label",
@@ -144,14 +144,14 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 ...up.filter((member) => member !== local),
                 ...(up.length > 1 ? [ALL_MEMBERS] : []),
               ]),
-              run: async ({ member: chosen }) => {
-                for (const { id, name } of up.filter((member) => chosen === ALL_MEMBERS || member.id === chosen)) {
+              run: async ({ member: target }) => {
+                for (const { id, name } of up.filter((member) => target === ALL_MEMBERS || member.id === target)) {
                   report(`Defragment ${name} …`);
                   await call("maintenance/defragment", { member: decimalId(id) });
                 }
               },
             },
-            others.length > 0 &&
+            followers.length > 0 &&
               leader && {
                 id: "leader",
                 title: "Transfer leadership",
@@ -159,7 +159,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
                 estimate: "less than a second",
                 effect: "Writes pause briefly",
                 action: "Transfer",
-                field: dropdown("New leader", "target", others),
+                field: dropdown("New leader", "target", followers),
                 run: ({ target }) =>
                   call("maintenance/transfer-leadership", {
                     member: decimalId(leader.id),
@@ -227,7 +227,7 @@ export async function show({ main, parameters, signal, reportError, status, isRe
     renderState();
   };
   render();
-  main.append(h("h1", "Maintenance"), state, list);
+  main.append(h("h1", "Maintenance"), statusLine, list);
   document.addEventListener(
     "status",
     ({ detail }) => {

@@ -276,9 +276,9 @@ export function problems(status) {
 
 function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
-  const active = problems(status);
-  if (!active.length && status.keys === 0 && !status.is_anonymous) return [icon("ok"), gettingStarted(isReadOnly)];
-  const [level, headline, effect, items] = active[0] ?? [
+  const detected = problems(status);
+  if (!detected.length && status.keys === 0 && !status.is_anonymous) return [icon("ok"), gettingStarted(isReadOnly)];
+  const [level, headline, effect, items] = detected[0] ?? [
     "ok",
     "All is well.",
     mirroring
@@ -292,7 +292,7 @@ function healthSummary(status, isReadOnly) {
     h("h1", headline),
     h("p", effect),
     items && steps(items.map(([text, ...rest]) => [h("span", text), rest])),
-    active.slice(1).map(([, text]) => h("p", `Also: ${text}`)),
+    detected.slice(1).map(([, text]) => h("p", `Also: ${text}`)),
   ];
 }
 
@@ -322,7 +322,7 @@ const PLOTS = [
   { title: "Watchers", hint: "Open watches", read: (row) => row.watchers, text: number, isSum: true },
 ];
 
-const orDash = (value, text) => (value === null ? "–" : text(value));
+const orDash = (value, format) => (value === null ? "–" : format(value));
 const memberRow = ({ id, name, address, isLocal, isUp, isStarted, isStarting, role, corruption, uptime, ...row }) => [
   [
     h("span.swatch"),
@@ -397,32 +397,32 @@ export async function show({ main, signal, status, isReadOnly }) {
         width,
         first,
         focus,
-        at: cursor,
+        cursor,
         limit: PLOTS[index].base && status.members.find(({ quota }) => quota)?.quota,
       });
-    const next = table(
+    const newTable = table(
       "Members",
       ["Member", "Store", " Entries behind", " Disk sync", " Latency", " CPU", " Memory", " Version", " Uptime"],
       status.members.map(memberRow),
     );
-    const rows = [...next.tBodies[0].rows];
+    const rows = [...newTable.tBodies[0].rows];
     rows[focus].className = "focus";
     if (members.childElementCount) patch(members.querySelector("tbody"), rows);
-    else members.append(next);
+    else members.append(newTable);
   }
-  const last = () => status.times.length - 1 - firstSampleIndex(status);
+  const lastIndex = () => status.times.length - 1 - firstSampleIndex(status);
   const moveCursor = (index) => {
-    cursor = index === null ? null : Math.max(0, Math.min(last(), Math.round(index)));
+    cursor = index === null ? null : Math.max(0, Math.min(lastIndex(), Math.round(index)));
     draw();
   };
   grid.addEventListener("pointermove", ({ target, clientX }) => {
     const box = target.closest("figure svg")?.getBoundingClientRect();
-    moveCursor(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * last() : null);
+    moveCursor(box ? ((clientX - box.left - LEFT) / (box.width - LEFT)) * lastIndex() : null);
   });
   for (const name of ["pointerleave", "blur"]) grid.addEventListener(name, () => moveCursor(null));
   grid.addEventListener("keydown", (event) => {
     const { key } = event;
-    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((cursor ?? last()) + (key === "ArrowLeft" ? -1 : 1));
+    if (/^Arrow(Left|Right)$/.test(key)) moveCursor((cursor ?? lastIndex()) + (key === "ArrowLeft" ? -1 : 1));
     const member = status.members[focus + { ArrowUp: -1, ArrowDown: 1 }[key]];
     if (!member) return;
     event.preventDefault();

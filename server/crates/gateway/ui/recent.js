@@ -37,16 +37,16 @@ const EMPTY = toRow(Array(9).fill(null));
 // Returns a member's samples at regular intervals, the newest last. `now` is the time of the member's own clock.
 function series(id, measurements, now) {
   if (!samples.has(id)) samples.set(id, new Map());
-  const all = samples.get(id);
-  for (const measurement of measurements) all.set(measurement[0], measurement);
-  const newest = Math.max(...all.keys());
+  const byTime = samples.get(id);
+  for (const measurement of measurements) byTime.set(measurement[0], measurement);
+  const newest = Math.max(...byTime.keys());
   const rows = Array(POINTS).fill(EMPTY);
   // The newest measurement counts as current for 5 seconds, plus one second for delays.
   const end = POINTS - 1 - Math.max(0, Math.floor((now - newest - 1) / STEP_SECONDS));
-  for (const [time, measurement] of all) {
-    const at = end - Math.round((newest - time) / STEP_SECONDS);
-    if (at >= 0) rows[at] = toRow(measurement);
-    else all.delete(time);
+  for (const [time, measurement] of byTime) {
+    const index = end - Math.round((newest - time) / STEP_SECONDS);
+    if (index >= 0) rows[index] = toRow(measurement);
+    else byTime.delete(time);
   }
   return rows;
 }
@@ -55,10 +55,10 @@ function series(id, measurements, now) {
 export function revisionTimestamp(revision) {
   let predatesSamples = false;
   for (const measurements of samples.values()) {
-    const all = [...measurements.values()].sort(([a], [b]) => a - b);
-    const at = all.findIndex((measurement) => measurement.at(-1) >= revision);
-    if (at > 0) return all[at][0] * 1000;
-    predatesSamples ||= at === 0;
+    const sorted = [...measurements.values()].sort(([a], [b]) => a - b);
+    const index = sorted.findIndex((measurement) => measurement.at(-1) >= revision);
+    if (index > 0) return sorted[index][0] * 1000;
+    predatesSamples ||= index === 0;
   }
   return predatesSamples ? undefined : Date.now();
 }
@@ -92,12 +92,12 @@ function mergeEvents(members, clockOffsets) {
     for (const event of recent?.events ?? [])
       events.set(`${id} ${event.time} ${event.text}`, { ...event, time: event.time + clockOffsets.get(id) });
   }
-  const all = [...events.values()].sort((a, b) => b.time - a.time);
-  const isFirst = (event, at) =>
-    !all
-      .slice(at + 1)
+  const sorted = [...events.values()].sort((a, b) => b.time - a.time);
+  const isFirst = (event, index) =>
+    !sorted
+      .slice(index + 1)
       .some((earlier) => earlier.text === event.text && event.time - earlier.time < EVENT_DEDUP_SECONDS);
-  return all
+  return sorted
     .filter(isFirst)
     .map(({ time, level, text }) => ({
       at: time * 1000,
@@ -162,7 +162,7 @@ export async function update() {
           silent_for_seconds: silentSeconds,
           recent,
         },
-        at,
+        index,
       ) => ({
         id,
         name: name || id,
@@ -184,7 +184,7 @@ export async function update() {
         isStarting: recent?.is_ready === false,
         version: recent?.version ?? null,
         memory: recent?.resident_bytes ?? null,
-        cpu: recent && rows[at].at(-1).cpu,
+        cpu: recent && rows[index].at(-1).cpu,
         corruption: parseCorruption(recent?.storage_problem),
         size: recent?.bytes_in_use ?? null,
         quota: recent?.quota_bytes ?? null,
@@ -192,13 +192,13 @@ export async function update() {
         disk: recent?.disk_size_bytes ?? null,
         behind: recent ? highestAppliedIndex - recent.applied_index : null,
         uptime: recent?.uptime_seconds ?? null,
-        p99: recent && rows[at].at(-1).p99,
-        sync: recent && rows[at].at(-1).sync,
-        sustainedLatency: sustained(rows[at], "p99"),
-        sustainedSync: sustained(rows[at], "sync"),
+        p99: recent && rows[index].at(-1).p99,
+        sync: recent && rows[index].at(-1).sync,
+        sustainedLatency: sustained(rows[index], "p99"),
+        sustainedSync: sustained(rows[index], "sync"),
       }),
     ),
-    times: rows[0].map((_, at) => end - (POINTS - 1 - at) * STEP_SECONDS * 1000),
+    times: rows[0].map((_, index) => end - (POINTS - 1 - index) * STEP_SECONDS * 1000),
     series: rows,
     events: mergeEvents(members, clockOffsets),
   };

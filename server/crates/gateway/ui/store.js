@@ -28,8 +28,8 @@ export async function prefixes(prefix, signal) {
 
 // Returns up to 100 keys with this prefix that contain every search term in `words`, and the number of matches.
 export async function names(prefix, words, after, signal) {
-  const [start, query, last] = [prefix, words, after].map((text) => percentEncode(parse(text)));
-  const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${last}`, signal);
+  const [start, query, afterKey] = [prefix, words, after].map((text) => percentEncode(parse(text)));
+  const { count, items } = await get(`names.json?prefix=${start}&words=${query}&after=${afterKey}`, signal);
   return { count, items: items.map(({ key, bytes }) => ({ key: decodeKey(key), bytes })) };
 }
 

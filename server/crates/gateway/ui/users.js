@@ -70,7 +70,7 @@ export async function show({ main, signal, isReadOnly, user }) {
   ]);
   // The root role has implicit full access, and may be missing from the role list.
   const permissions = new Map([
-    ...roles.map((role, at) => [role, (roleDetails[at].perm ?? []).map(permission)]),
+    ...roles.map((role, index) => [role, (roleDetails[index].perm ?? []).map(permission)]),
     ["root", [FULL_ACCESS]],
   ]);
   const key = h("input.key", {
@@ -80,14 +80,14 @@ export async function show({ main, signal, isReadOnly, user }) {
     autocapitalize: "off",
   });
   const result = h("div");
-  const list = (all) =>
+  const list = (grants) =>
     h(
       "ul",
-      all.map(({ verb, keys }) => h("li", `${verb} `, keys.cloneNode?.(true) ?? keys)),
+      grants.map(({ verb, keys }) => h("li", `${verb} `, keys.cloneNode?.(true) ?? keys)),
     );
   function render() {
-    const rows = users.map((name, at) => {
-      const userRoles = userDetails[at].roles ?? [];
+    const rows = users.map((name, index) => {
+      const userRoles = userDetails[index].roles ?? [];
       return [
         h("strong", name),
         userRoles.join(", "),
@@ -125,7 +125,7 @@ export async function show({ main, signal, isReadOnly, user }) {
       table(
         "Roles",
         ["Role", "Permissions"],
-        [...permissions].map(([role, all]) => [h("strong", role), list(all)]),
+        [...permissions].map(([role, grants]) => [h("strong", role), list(grants)]),
       ),
     ),
   );

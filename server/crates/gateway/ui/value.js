@@ -103,13 +103,13 @@ function yaml(value, indent = "") {
 
 // Indents JSON, changing only whitespace. JSON.stringify would reformat numbers, sort numeric keys and drop duplicates.
 function indentJson(json) {
-  let line = "\n";
+  let lineBreak = "\n";
   let length = 0;
   return json.replace(/"(?:[^"\\]+|\\.)*"|[[{]\s*[\]}]|[[\]{},:]|\s+/g, (part) => {
     let output = part;
-    if (part === "{" || part === "[") output += line += "  ";
-    else if (part === "}" || part === "]") output = (line = line.slice(0, -2)) + part;
-    else if (part === ",") output += line;
+    if (part === "{" || part === "[") output += lineBreak += "  ";
+    else if (part === "}" || part === "]") output = (lineBreak = lineBreak.slice(0, -2)) + part;
+    else if (part === ",") output += lineBreak;
     else if (part === ":") output += " ";
     else if (part[0] !== '"') output = part.replace(/\s+/, "");
     length += output.length;
@@ -139,8 +139,8 @@ function sanitize(object) {
 
 function hex(bytes) {
   const lines = [];
-  for (let at = 0; at < Math.min(bytes.length, HEX_BYTES_MAX); at += 16) {
-    const row = [...bytes.subarray(at, at + 16)];
+  for (let offset = 0; offset < Math.min(bytes.length, HEX_BYTES_MAX); offset += 16) {
+    const row = [...bytes.subarray(offset, offset + 16)];
     const ascii = row.map((byte) => (byte > 31 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
     lines.push(
       `${row
@@ -156,19 +156,19 @@ function hex(bytes) {
 // Returns a value's display formats as [name, render function] pairs, most readable first.
 export function availableFormats(bytes) {
   const object = parse(bytes);
-  const plain = asText(bytes);
+  const text = asText(bytes);
   const formats = [];
   if (isKubernetesObject(object))
     formats.push(["YAML", () => yaml(sanitize(object))], ["Full YAML", () => yaml(object)]);
-  if (object && plain !== null) {
+  if (object && text !== null) {
     try {
-      const json = indentJson(plain);
+      const json = indentJson(text);
       formats.push(["JSON", () => json]);
     } catch {
       // Too deeply nested to indent. The Text format still shows it.
     }
   }
-  if (plain !== null) formats.push(["Text", () => plain]);
+  if (text !== null) formats.push(["Text", () => text]);
   return [...formats, ["Hex", () => hex(bytes)]];
 }
 
@@ -186,8 +186,8 @@ function* leaves(value, path = "") {
     toText(Array.isArray(value) ? (child?.type ?? child?.name ?? name) : name),
   );
   const areDistinct = new Set(names).size === names.length;
-  for (const [at, [name, child]] of entries.entries())
-    yield* leaves(child, `${path}.${areDistinct ? names[at] : name}`);
+  for (const [index, [name, child]] of entries.entries())
+    yield* leaves(child, `${path}.${areDistinct ? names[index] : name}`);
   // Empty objects and lists are leaves too, because they can matter: an empty NetworkPolicy rule allows all traffic.
   if (!entries.length) yield [path, Array.isArray(value) ? "[]" : "{}"];
 }
@@ -235,27 +235,27 @@ export function diffLines(before, after) {
   const [old, next] = [before.split("\n"), after.split("\n")];
   let start = 0;
   while (start < Math.min(old.length, next.length) && old[start] === next[start]) start += 1;
-  let end = 0;
-  while (end < Math.min(old.length, next.length) - start && old.at(-1 - end) === next.at(-1 - end)) end += 1;
+  let tail = 0;
+  while (tail < Math.min(old.length, next.length) - start && old.at(-1 - tail) === next.at(-1 - tail)) tail += 1;
   const common = (lines) => lines.map((line) => [" ", line]);
   return [
     ...common(old.slice(0, start)),
-    ...diffByLcs(old.slice(start, old.length - end), next.slice(start, next.length - end)),
-    ...common(old.slice(old.length - end)),
+    ...diffByLcs(old.slice(start, old.length - tail), next.slice(start, next.length - tail)),
+    ...common(old.slice(old.length - tail)),
   ];
 }
 
 function diffByLcs(a, b) {
   if (a.length * b.length > LINE_PAIRS_MAX) return [...a.map((line) => ["-", line]), ...b.map((line) => ["+", line])];
-  const common = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
+  const lcs = Array.from({ length: a.length + 1 }, () => new Uint32Array(b.length + 1));
   for (let i = a.length - 1; i >= 0; i -= 1) {
     for (let j = b.length - 1; j >= 0; j -= 1)
-      common[i][j] = a[i] === b[j] ? common[i + 1][j + 1] + 1 : Math.max(common[i + 1][j], common[i][j + 1]);
+      lcs[i][j] = a[i] === b[j] ? lcs[i + 1][j + 1] + 1 : Math.max(lcs[i + 1][j], lcs[i][j + 1]);
   }
   const lines = [];
   for (let [i, j] = [0, 0]; i < a.length || j < b.length;) {
     const isSame = i < a.length && a[i] === b[j];
-    const isOld = isSame || j === b.length || (i < a.length && common[i + 1][j] >= common[i][j + 1]);
+    const isOld = isSame || j === b.length || (i < a.length && lcs[i + 1][j] >= lcs[i][j + 1]);
     lines.push([isSame ? " " : isOld ? "-" : "+", isOld ? a[i] : b[j]]);
     if (isOld) i += 1;
     if (isSame || !isOld) j += 1;

@@ -154,11 +154,11 @@ export async function show({ main, parameters: initial, signal, reportError }) {
     if (rows.length || prefix.defaultValue || emptyText === FORBIDDEN_MESSAGE) hint.remove();
     else list.after(hint);
     pause.textContent = isPaused ? "Resume" : "Pause";
-    const hidden = rows.filter((element) => element.hidden).length;
+    const hiddenCount = rows.filter((element) => element.hidden).length;
     const text = isFrozen
       ? `Paused. Changes pending: ${number(pending.length + dropped)}.`
       : rows.length
-        ? `${busiest(rows)}${hidden ? ` ${hidden} of ${rows.length} are hidden.` : ""}`
+        ? `${busiest(rows)}${hiddenCount ? ` ${hiddenCount} of ${rows.length} are hidden.` : ""}`
         : emptyText;
     if (status.textContent !== text) status.textContent = text;
   }

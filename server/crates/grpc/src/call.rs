@@ -131,10 +131,10 @@ fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, p
     let mut request = Req::default();
     let mut rest = message.clone();
     while rest.has_remaining() {
-        let before = rest.clone();
+        let field_start = rest.clone();
         let (tag, wire_type) = decode_key(&mut rest)?;
         skip_field(wire_type, tag, &mut rest, DecodeContext::default())?;
-        let field = before.slice(..before.len() - rest.len());
+        let field = field_start.slice(..field_start.len() - rest.len());
         // A single field is itself a valid message, so decode and merge them one by one. A length-delimited field that
         // fails to decode is a corrupt nested message.
         match Req::decode(field.clone()) {

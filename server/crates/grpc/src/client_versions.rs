@@ -25,17 +25,17 @@ struct ClientVersion {
 static VERSIONS: RwLock<Vec<&'static ClientVersion>> = RwLock::new(Vec::new());
 
 thread_local! {
-    static LAST: Cell<Option<&'static ClientVersion>> = const { Cell::new(None) };
+    static LAST_LOOKUP: Cell<Option<&'static ClientVersion>> = const { Cell::new(None) };
 }
 
 /// Counts a request under the version that its client reported, if any.
 pub fn count(call_type: CallType, version: Option<&str>) {
     let version = version.unwrap_or(UNKNOWN);
-    let counters = match LAST.get() {
+    let counters = match LAST_LOOKUP.get() {
         Some(last) if last.version == version => last,
         _ => {
             let entry = version_counters(version);
-            LAST.set(Some(entry));
+            LAST_LOOKUP.set(Some(entry));
             entry
         }
     };

@@ -25,9 +25,9 @@ use crate::body::{RequestBody, ResponseBody};
 use crate::frame::PREFIX_BYTES;
 
 /// Number of gRPC codes.
-const CODES: usize = 17;
+const CODE_COUNT: usize = 17;
 /// grpc-go's names for the status codes, indexed by code.
-pub const CODE_NAMES: [&str; CODES] = [
+pub const CODE_NAMES: [&str; CODE_COUNT] = [
     "OK",
     "Canceled",
     "Unknown",
@@ -60,7 +60,7 @@ struct Counters {
     /// Message counts, for streaming calls only.
     received_messages: AtomicU64,
     sent_messages: AtomicU64,
-    handled: [AtomicU64; CODES],
+    handled: [AtomicU64; CODE_COUNT],
     handling_seconds: OnceLock<Histogram>,
 }
 
@@ -76,7 +76,7 @@ impl Counters {
             sent_bytes: AtomicU64::new(0),
             received_messages: AtomicU64::new(0),
             sent_messages: AtomicU64::new(0),
-            handled: [const { AtomicU64::new(0) }; CODES],
+            handled: [const { AtomicU64::new(0) }; CODE_COUNT],
             handling_seconds: OnceLock::new(),
         }
     }
@@ -91,7 +91,7 @@ impl Counters {
 
     fn is_always_exported(&self) -> bool {
         let path = self.rpc.path();
-        ALWAYS_EXPORTED.iter().any(|start| path.starts_with(start))
+        ALWAYS_EXPORTED.iter().any(|prefix| path.starts_with(prefix))
     }
 
     /// The values of `grpc_type`, `grpc_service` and `grpc_method`.
@@ -132,7 +132,7 @@ pub fn enable_latency_histograms(new_histogram: impl Fn(&[&str]) -> Histogram) {
 /// `Canceled`.
 pub struct CallMetrics {
     counters: &'static Counters,
-    started: Option<Instant>,
+    started_at: Option<Instant>,
     span: Option<Box<CallSpan>>,
     ended: bool,
 }
@@ -145,7 +145,7 @@ impl CallMetrics {
         counters.started.fetch_add(1, Ordering::Relaxed);
         Self {
             counters,
-            started: HISTOGRAMS_ENABLED.load(Ordering::Relaxed).then(Instant::now),
+            started_at: HISTOGRAMS_ENABLED.load(Ordering::Relaxed).then(Instant::now),
             span: CallSpan::start(rpc.path(), headers).map(Box::new),
             ended: false,
         }
@@ -186,10 +186,10 @@ impl CallMetrics {
         if let Some(span) = &self.span {
             span.end(code);
         }
-        if let (Some(started), Some(histogram)) =
-            (self.started, self.counters.handling_seconds.get())
+        if let (Some(started_at), Some(histogram)) =
+            (self.started_at, self.counters.handling_seconds.get())
         {
-            histogram.observe(started.elapsed().as_secs_f64());
+            histogram.observe(started_at.elapsed().as_secs_f64());
         }
     }
 }
@@ -329,15 +329,15 @@ pub fn collect(families: &mut Families) {
         .iter()
         .filter(|counters| counters.is_always_exported() || load(&counters.started) > 0)
         .collect();
-    let mut by_method = |name: &str, value: &dyn Fn(&Counters) -> u64| {
+    let mut add_family = |name: &str, value: &dyn Fn(&Counters) -> u64| {
         let samples = exported.iter().map(|rpc| (rpc_labels(rpc), value(rpc) as f64));
         families.add_all(name, samples);
     };
-    by_method("grpc_server_started_total", &|rpc| load(&rpc.started));
-    by_method("grpc_server_msg_received_total", &|rpc| {
+    add_family("grpc_server_started_total", &|rpc| load(&rpc.started));
+    add_family("grpc_server_msg_received_total", &|rpc| {
         load(if rpc.is_unary() { &rpc.started } else { &rpc.received_messages })
     });
-    by_method("grpc_server_msg_sent_total", &|rpc| {
+    add_family("grpc_server_msg_sent_total", &|rpc| {
         if rpc.is_unary() { rpc.handled_total() } else { load(&rpc.sent_messages) }
     });
     for counters in &exported {

@@ -65,8 +65,8 @@ async fn heap_profile(name: &'static str, view: View) -> HttpResponse {
 
 fn attachment(name: &'static str, encoded: Vec<u8>) -> HttpResponse {
     let mut response = text(StatusCode::OK, "application/octet-stream", encoded);
-    if let Ok(file) = format!("attachment; filename=\"{name}\"").parse() {
-        response.headers_mut().insert(header::CONTENT_DISPOSITION, file);
+    if let Ok(disposition) = format!("attachment; filename=\"{name}\"").parse() {
+        response.headers_mut().insert(header::CONTENT_DISPOSITION, disposition);
     }
     response
 }

@@ -14,12 +14,12 @@ pub(crate) enum Protocol {
 
 impl Protocol {
     /// Detects the protocol from the first bytes. Returns `None` if more are needed.
-    pub(crate) fn detect(first: &[u8]) -> Option<Self> {
-        match first {
+    pub(crate) fn detect(first_bytes: &[u8]) -> Option<Self> {
+        match first_bytes {
             [] => None,
             [HANDSHAKE_RECORD_TYPE, ..] => Some(Self::Tls),
-            _ if first.starts_with(PREFACE) => Some(Self::Http2),
-            _ if PREFACE.starts_with(first) => None,
+            _ if first_bytes.starts_with(PREFACE) => Some(Self::Http2),
+            _ if PREFACE.starts_with(first_bytes) => None,
             _ => Some(Self::Http1),
         }
     }
@@ -31,7 +31,7 @@ mod tests {
 
     #[test]
     fn the_protocol_is_detected_from_the_first_bytes() {
-        for (first, protocol) in [
+        for (first_bytes, protocol) in [
             (&b""[..], None),
             (b"P", None),
             (b"PRI * HTTP/2.0\r\n", None),
@@ -40,7 +40,7 @@ mod tests {
             (b"GET / HTTP/1.1", Some(Protocol::Http1)),
             (&[0x16, 3, 1], Some(Protocol::Tls)),
         ] {
-            assert_eq!(Protocol::detect(first), protocol, "{first:?}");
+            assert_eq!(Protocol::detect(first_bytes), protocol, "{first_bytes:?}");
         }
     }
 }

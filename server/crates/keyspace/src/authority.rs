@@ -197,15 +197,15 @@ impl Keyspace {
         self.wait_for_catch_up().await?;
         let source = self.source()?;
         // Another member may already have cut over. In that case only our own log matters.
-        let latest = async {
+        let source_revision = async {
             tokio::select! {
-                latest = source.latest_revision() => latest,
+                source_revision = source.latest_revision() => source_revision,
                 () = self.state.mirror.wait_until_authoritative() => Ok(0),
             }
         };
-        let (local, latest) = tokio::join!(self.replication.linearize(), latest);
+        let (local, source_revision) = tokio::join!(self.replication.linearize(), source_revision);
         local?;
-        let visible = self.state.mirror.wait_for_revision(latest?);
+        let visible = self.state.mirror.wait_for_revision(source_revision?);
         match tokio::time::timeout(self.replication.request_timeout(), visible).await {
             Ok(_) => Ok(()),
             Err(_) => Err(EtcdError::Timeout.into()),
@@ -320,11 +320,11 @@ fn changes_to_replay(request: Request) -> Vec<MirrorBatch> {
 pub fn source_requests(request: Request) -> Vec<Request> {
     match request {
         Request::AuthUserAdd(user) if !user.password_hash.is_empty() => {
-            let password = UserChangePasswordCommand {
+            let change_password = UserChangePasswordCommand {
                 name: user.name.clone(),
                 password_hash: user.password_hash.clone(),
             };
-            vec![Request::AuthUserAdd(user), Request::AuthUserChangePassword(password)]
+            vec![Request::AuthUserAdd(user), Request::AuthUserChangePassword(change_password)]
         }
         other => vec![other],
     }

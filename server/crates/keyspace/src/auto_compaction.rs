@@ -78,7 +78,7 @@ impl Periodic {
     }
 
     /// The revision to compact to, if a compaction is due at `now`.
-    fn due(&mut self, now: Duration) -> Option<i64> {
+    fn due_revision(&mut self, now: Duration) -> Option<i64> {
         let revision = *self.revisions.front()?;
         if now.saturating_sub(self.succeeded_at) < self.delay || revision == self.compact_revision {
             return None;
@@ -120,18 +120,18 @@ async fn run_periodic(keyspace: &Keyspace, period: Duration) {
         if !keyspace.replication.is_leader() {
             continue;
         }
-        let Some(revision) = compactor.due(started.elapsed()) else {
+        let Some(revision) = compactor.due_revision(started.elapsed()) else {
             continue;
         };
         tracing::info!(revision, "compact-period" = ?period, "starting auto periodic compaction");
-        let started_at = started.elapsed();
+        let compaction_start = started.elapsed();
         match compact(keyspace, revision).await {
             Ok(()) => {
                 compactor.record_success(revision, started.elapsed());
                 tracing::info!(
                     revision,
                     "compact-period" = ?period,
-                    took = ?(started.elapsed() - started_at),
+                    took = ?(started.elapsed() - compaction_start),
                     "completed auto periodic compaction"
                 );
             }
@@ -206,7 +206,7 @@ mod tests {
         for sample in 0..samples {
             compactor.sample(i64::from(sample) + 1);
             let now = interval * (sample + 1);
-            if let Some(revision) = compactor.due(now) {
+            if let Some(revision) = compactor.due_revision(now) {
                 compactor.record_success(revision, now);
                 schedule.push((sample + 1, revision));
             }
@@ -233,18 +233,18 @@ mod tests {
         for _ in 0..20 {
             compactor.sample(7);
         }
-        assert_eq!(compactor.due(10 * MINUTE), Some(7));
+        assert_eq!(compactor.due_revision(10 * MINUTE), Some(7));
         compactor.record_success(7, 10 * MINUTE);
-        assert_eq!(compactor.due(60 * MINUTE), None);
+        assert_eq!(compactor.due_revision(60 * MINUTE), None);
     }
 
     #[test]
     fn a_failed_compaction_is_retried_at_the_next_sample() {
         let mut compactor = Periodic::new(10 * MINUTE);
         compactor.sample(7);
-        assert_eq!(compactor.due(9 * MINUTE), None);
-        assert_eq!(compactor.due(10 * MINUTE), Some(7));
-        assert_eq!(compactor.due(11 * MINUTE), Some(7));
+        assert_eq!(compactor.due_revision(9 * MINUTE), None);
+        assert_eq!(compactor.due_revision(10 * MINUTE), Some(7));
+        assert_eq!(compactor.due_revision(11 * MINUTE), Some(7));
     }
 
     #[test]

@@ -38,20 +38,20 @@ pub enum Resource {
     Bytes,
 }
 
-const RESOURCES: usize = 3;
-const RESOURCE_NAMES: [&str; RESOURCES] = ["watches", "streams", "bytes"];
+const RESOURCE_COUNT: usize = 3;
+const RESOURCE_NAMES: [&str; RESOURCE_COUNT] = ["watches", "streams", "bytes"];
 
 /// Enforces the per-client limits.
 #[derive(Debug)]
 pub struct ClientLimits {
-    max: [u64; RESOURCES],
-    used: Mutex<HashMap<ClientKey, [u64; RESOURCES]>>,
+    max: [u64; RESOURCE_COUNT],
+    used: Mutex<HashMap<ClientKey, [u64; RESOURCE_COUNT]>>,
 }
 
 impl ClientLimits {
     /// Creates limits on watches, streams and bytes, where 0 means unlimited. Returns `None` if all are 0.
-    pub fn new(max: [u64; RESOURCES]) -> Option<Arc<Self>> {
-        (max != [0; RESOURCES]).then(|| Arc::new(Self { max, used: Mutex::default() }))
+    pub fn new(max: [u64; RESOURCE_COUNT]) -> Option<Arc<Self>> {
+        (max != [0; RESOURCE_COUNT]).then(|| Arc::new(Self { max, used: Mutex::default() }))
     }
 
     /// Creates an empty reservation.
@@ -118,7 +118,7 @@ impl Reservation {
         let mut used = self.limits.used.lock();
         if let Some(usage) = used.get_mut(&self.client) {
             usage[self.resource as usize] -= amount;
-            if *usage == [0; RESOURCES] {
+            if *usage == [0; RESOURCE_COUNT] {
                 used.remove(&self.client);
             }
         }
@@ -193,8 +193,8 @@ impl ListBudget {
 mod tests {
     use super::*;
 
-    fn client(last: u8) -> ClientKey {
-        ClientKey::Address(IpAddr::from([10, 0, 0, last]))
+    fn client(last_octet: u8) -> ClientKey {
+        ClientKey::Address(IpAddr::from([10, 0, 0, last_octet]))
     }
 
     #[test]

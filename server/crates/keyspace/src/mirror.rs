@@ -41,8 +41,8 @@ const MIRROR_ROW: &[u8] = b"server/following";
 /// The initial `meta` row of a newly seeded mirror. `term` is the source cluster's Raft term.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
     let record = MirrorState { term, ..MirrorState::default() };
-    let row = Bytes::from_static(MIRROR_ROW);
-    (row, record.encode_to_vec().into())
+    let key = Bytes::from_static(MIRROR_ROW);
+    (key, record.encode_to_vec().into())
 }
 
 /// The replicated mirroring state. Written by the apply thread, read by any thread.
@@ -60,7 +60,7 @@ pub struct MirrorTracker {
     pub(crate) forwarded: Mutex<Vec<i64>>,
     stall_detector: StallDetector,
     /// The member that most recently offered to become leader because it can reach the source.
-    candidate: watch::Sender<MemberId>,
+    leader_candidate: watch::Sender<MemberId>,
     /// The source endpoint that members should try last because it is busy computing a hash. Empty if there is none.
     busy_endpoint: ArcSwap<String>,
     /// The last log index at startup. Health reports up to this index are stale, and are ignored.
@@ -82,7 +82,7 @@ impl MirrorTracker {
             direct_writers: Mutex::default(),
             forwarded: Mutex::default(),
             stall_detector: StallDetector::default(),
-            candidate: watch::Sender::default(),
+            leader_candidate: watch::Sender::default(),
             busy_endpoint: ArcSwap::default(),
             startup_index,
         };
@@ -127,7 +127,7 @@ impl MirrorTracker {
 
     /// Subscribes to leadership transfer requests from members that can reach the source.
     pub fn leader_candidates(&self) -> watch::Receiver<MemberId> {
-        self.candidate.subscribe()
+        self.leader_candidate.subscribe()
     }
 
     /// The source endpoint that is busy hashing its data and serves nothing else, or empty.
@@ -230,7 +230,7 @@ impl MirrorTracker {
         index: LogIndex,
     ) {
         if batch.candidate != 0 {
-            self.candidate.send_replace(MemberId(batch.candidate));
+            self.leader_candidate.send_replace(MemberId(batch.candidate));
         }
         if let Some(endpoint) = &batch.busy_endpoint {
             self.busy_endpoint.store(Arc::new(endpoint.clone()));
@@ -330,8 +330,8 @@ impl MirrorTracker {
     }
 
     fn write(&self, applier: &mut Applier, record: MirrorState) {
-        let row = Bytes::from_static(MIRROR_ROW);
-        applier.put_row(Table::Meta, row, record.encode_to_vec().into());
+        let key = Bytes::from_static(MIRROR_ROW);
+        applier.put_row(Table::Meta, key, record.encode_to_vec().into());
         self.replace(Some(record));
     }
 }

@@ -262,8 +262,8 @@ mod tests {
         let excerpt = RequestExcerpt::new(request.clone());
         assert!(request.is_unique());
         assert_eq!(excerpt.request_bytes, request.len());
-        let put = descriptors::message("etcdserverpb.PutRequest");
-        assert_eq!(format_encoded(put, &excerpt.head), r#"key:"key\001" …"#);
+        let descriptor = descriptors::message("etcdserverpb.PutRequest");
+        assert_eq!(format_encoded(descriptor, &excerpt.head), r#"key:"key\001" …"#);
     }
 
     #[test]

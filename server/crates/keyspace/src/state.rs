@@ -143,14 +143,14 @@ impl State {
         &self,
         commands: impl Iterator<Item = &'a Command>,
     ) -> Result<Batch<'_>, EngineError> {
-        let last_compaction = self.reader.load().compact_revision();
+        let compact_revision = self.reader.load().compact_revision();
         let mut applier = self.applier.lock();
         applier.prefetch(commands)?;
         Ok(Batch {
             state: self,
             applier,
             auth: self.auth.begin(),
-            last_compaction,
+            compact_revision,
             has_compaction: false,
             results: Vec::new(),
         })
@@ -190,7 +190,7 @@ pub struct Batch<'a> {
     state: &'a State,
     applier: MutexGuard<'a, Applier>,
     auth: AuthBatch,
-    last_compaction: i64,
+    compact_revision: i64,
     has_compaction: bool,
     /// The results of this member's own proposals, by request id.
     results: Vec<(u64, Applied)>,
@@ -219,9 +219,9 @@ impl<'a> Batch<'a> {
         let is_awaited = is_local && self.state.pending.contains(command.request_id);
         let applied = self.apply(command, term, index, is_awaited)?;
         let revision = self.applier.compact_revision();
-        if revision != self.last_compaction {
-            self.state.compaction.queue_hash(self.last_compaction, revision);
-            self.last_compaction = revision;
+        if revision != self.compact_revision {
+            self.state.compaction.queue_hash(self.compact_revision, revision);
+            self.compact_revision = revision;
             self.has_compaction = true;
         }
         let rejection = applied.as_ref().err().copied();

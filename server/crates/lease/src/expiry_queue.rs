@@ -161,7 +161,7 @@ pub struct ExpiryQueue {
     expiries: BinaryHeap<Reverse<Entry>>,
     checkpoints: BinaryHeap<Reverse<Entry>>,
     /// The number of revocations in flight.
-    pending: usize,
+    pending_revokes: usize,
     next_generation: u64,
     /// The token bucket that limits the revoke rate. It fills with elapsed nanoseconds, and each revocation costs
     /// [`NANOS_PER_REVOKE`].
@@ -178,7 +178,7 @@ impl ExpiryQueue {
             leases: HashMap::new(),
             expiries: BinaryHeap::new(),
             checkpoints: BinaryHeap::new(),
-            pending: 0,
+            pending_revokes: 0,
             next_generation: 0,
             revoke_credit: u64::from(REVOKE_BURST) * NANOS_PER_REVOKE,
             revoke_credit_at: Duration::ZERO,
@@ -231,7 +231,7 @@ impl ExpiryQueue {
         if let Some(lease) = self.leases.remove(&id)
             && lease.retry_at.is_some()
         {
-            self.pending -= 1;
+            self.pending_revokes -= 1;
         }
         self.drop_stale_entries();
     }
@@ -242,7 +242,7 @@ impl ExpiryQueue {
             return;
         };
         if lease.retry_at.take().is_some() {
-            self.pending -= 1;
+            self.pending_revokes -= 1;
             // Invalidate the heap entry of the scheduled retry, so that the lease still has only one valid entry.
             lease.generation = self.next_generation;
             self.next_generation += 1;
@@ -317,7 +317,7 @@ impl ExpiryQueue {
         self.is_primary = false;
         self.expiries.clear();
         self.checkpoints.clear();
-        self.pending = 0;
+        self.pending_revokes = 0;
         for lease in self.leases.values_mut() {
             lease.retry_at = None;
             lease.checkpoint_scheduled = false;
@@ -357,11 +357,11 @@ impl ExpiryQueue {
                 // The revocation timed out. Free its slot and retry.
                 Some(_) => {
                     lease.retry_at = None;
-                    self.pending -= 1;
+                    self.pending_revokes -= 1;
                 }
                 None => {}
             }
-            if self.pending >= self.options.pending_revokes_max
+            if self.pending_revokes >= self.options.pending_revokes_max
                 || self.revoke_credit < NANOS_PER_REVOKE
             {
                 break;
@@ -370,7 +370,7 @@ impl ExpiryQueue {
             lease.retry_at = Some(next_retry);
             lease.is_expired = true;
             self.revoke_credit -= NANOS_PER_REVOKE;
-            self.pending += 1;
+            self.pending_revokes += 1;
             reschedule_top(&mut self.expiries, next_retry);
             due.push(entry.id);
         }
@@ -446,7 +446,7 @@ impl ExpiryQueue {
 
     /// The number of revocations in flight.
     pub fn pending_revokes(&self) -> usize {
-        self.pending
+        self.pending_revokes
     }
 
     fn insert(&mut self, state: LeaseState, now: Duration) {
@@ -514,13 +514,13 @@ impl ExpiryQueue {
 
 /// Postpones sorted deadlines so that no second contains more than [`NEW_LEADER_REVOKES_PER_SECOND`].
 fn spread_deadlines(deadlines: &mut [(Duration, LeaseId)]) {
-    let mut last_second = VecDeque::with_capacity(NEW_LEADER_REVOKES_PER_SECOND);
+    let mut window = VecDeque::with_capacity(NEW_LEADER_REVOKES_PER_SECOND);
     for (deadline, _) in deadlines {
-        if last_second.len() == NEW_LEADER_REVOKES_PER_SECOND {
-            let oldest: Duration = last_second.pop_front().expect("the window is full");
+        if window.len() == NEW_LEADER_REVOKES_PER_SECOND {
+            let oldest: Duration = window.pop_front().expect("the window is full");
             *deadline = (*deadline).max(oldest + Duration::from_secs(1));
         }
-        last_second.push_back(*deadline);
+        window.push_back(*deadline);
     }
 }
 
@@ -811,7 +811,7 @@ mod tests {
         #[derive(Clone, Copy)]
         struct Expected {
             ttl: i64,
-            remaining: i64,
+            remaining_ttl: i64,
             /// The lease must not expire before this.
             alive_until: Duration,
         }
@@ -832,7 +832,7 @@ mod tests {
                             if let std::collections::btree_map::Entry::Vacant(entry) = expected.entry(id) {
                                 entry.insert(Expected {
                                     ttl,
-                                    remaining: 0,
+                                    remaining_ttl: 0,
                                     alive_until: now + seconds(ttl as u64),
                                 });
                                 queue.grant(id, ttl, now);
@@ -843,11 +843,11 @@ mod tests {
                                 let lease = expected.get_mut(&id).expect("renewed, so it exists");
                                 prop_assert_eq!(ttl, lease.ttl);
                                 prop_assert!(lease.alive_until > now);
-                                prop_assert_eq!(lease.remaining, 0);
+                                prop_assert_eq!(lease.remaining_ttl, 0);
                                 lease.alive_until = lease.alive_until.max(now + seconds(ttl as u64));
                             }
                             Ok(Renewal::ClearCheckpointFirst) => {
-                                prop_assert!(expected[&id].remaining > 0);
+                                prop_assert!(expected[&id].remaining_ttl > 0);
                             }
                             Err(LeaseError::NotFound) => prop_assert!(!expected.contains_key(&id)),
                             Err(LeaseError::NotPrimary) => prop_assert!(!is_primary),
@@ -857,10 +857,10 @@ mod tests {
                             queue.revoke(id);
                             expected.remove(&id);
                         }
-                        Step::Checkpoint(id, remaining) => {
-                            queue.checkpoint(id, remaining, now);
+                        Step::Checkpoint(id, remaining_ttl) => {
+                            queue.checkpoint(id, remaining_ttl, now);
                             if let Some(lease) = expected.get_mut(&id) {
-                                lease.remaining = remaining;
+                                lease.remaining_ttl = remaining_ttl;
                             }
                         }
                         Step::Demote => {
@@ -871,7 +871,7 @@ mod tests {
                             queue.promote(now, ELECTION_TIMEOUT);
                             is_primary = true;
                             for lease in expected.values_mut() {
-                                let ttl = if lease.remaining > 0 { lease.remaining } else { lease.ttl };
+                                let ttl = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { lease.ttl };
                                 lease.alive_until = now + ELECTION_TIMEOUT + seconds(ttl as u64);
                             }
                         }

@@ -95,7 +95,7 @@ impl Archivers {
         key: Bytes,
         before_revision: i64,
     ) -> Result<ReportRequest, LookupError> {
-        let (sender, result) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         {
             let State { streams, pending, last_id, .. } = &mut *self.0.lock();
             pending.retain(|_, client| !client.is_closed());
@@ -109,7 +109,7 @@ impl Archivers {
                 .map_err(|_| LookupError::Busy)?;
             pending.insert(*last_id, sender);
         }
-        match tokio::time::timeout(LOOKUP_TIMEOUT, result).await {
+        match tokio::time::timeout(LOOKUP_TIMEOUT, receiver).await {
             Ok(Ok(report)) if report.error.is_empty() => Ok(report),
             Ok(Ok(report)) => Err(LookupError::Failed(report.error)),
             _ => Err(LookupError::Timeout),

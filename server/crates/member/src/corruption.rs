@@ -526,14 +526,14 @@ mod tests {
     #[test]
     fn periodic_check_detects_inconsistent_members() {
         let local = hash(1, 5);
-        let corrupt = |peer| first_corrupt_member(LEADER, &local, &local, &[peer]);
-        assert_eq!(corrupt(peer(2, local)), None);
-        assert_eq!(corrupt(unresponsive(2)), None);
-        assert_eq!(corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
-        assert_eq!(corrupt(peer(2, hash(9, 4))), None, "the peer has not compacted yet");
-        assert_eq!(corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
+        let find_corrupt = |peer| first_corrupt_member(LEADER, &local, &local, &[peer]);
+        assert_eq!(find_corrupt(peer(2, local)), None);
+        assert_eq!(find_corrupt(unresponsive(2)), None);
+        assert_eq!(find_corrupt(peer(2, hash(9, 5))), Some(MemberId(2)));
+        assert_eq!(find_corrupt(peer(2, hash(9, 4))), None, "the peer has not compacted yet");
+        assert_eq!(find_corrupt(peer(2, hash(1, 6))), Some(MemberId(2)));
         let ahead = HashKv { revision: 11, ..local };
-        assert_eq!(corrupt(peer(2, ahead)), Some(MemberId(2)));
+        assert_eq!(find_corrupt(peer(2, ahead)), Some(MemberId(2)));
         let corrupt_member = first_corrupt_member(LEADER, &local, &hash(2, 5), &[]);
         assert_eq!(corrupt_member, Some(LEADER), "the leader's own data changed");
     }

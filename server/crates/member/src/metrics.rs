@@ -236,17 +236,17 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
 }
 
 fn collect_watches(member: &Member, families: &mut Families) {
-    let hub = member.keyspace.hub().statistics();
+    let statistics = member.keyspace.hub().statistics();
     for (name, value) in [
-        ("etcd_debugging_mvcc_watch_stream_total", hub.streams),
-        ("etcd_debugging_mvcc_watcher_total", hub.watchers),
-        ("etcd_debugging_mvcc_slow_watcher_total", hub.slow_watchers),
-        ("etcd_debugging_mvcc_pending_events_total", hub.queued_events),
-        ("metastore_watch_queued_bytes", hub.queued_bytes),
-        ("metastore_watch_inbox_bytes", hub.inbox_bytes),
-        ("metastore_watch_recent_bytes", hub.recent_bytes),
+        ("etcd_debugging_mvcc_watch_stream_total", statistics.streams),
+        ("etcd_debugging_mvcc_watcher_total", statistics.watchers),
+        ("etcd_debugging_mvcc_slow_watcher_total", statistics.slow_watchers),
+        ("etcd_debugging_mvcc_pending_events_total", statistics.queued_events),
+        ("metastore_watch_queued_bytes", statistics.queued_bytes),
+        ("metastore_watch_inbox_bytes", statistics.inbox_bytes),
+        ("metastore_watch_recent_bytes", statistics.recent_bytes),
     ] {
         families.add(name, value as f64);
     }
-    families.add("metastore_watch_responses_total", hub.responses_sent as f64);
+    families.add("metastore_watch_responses_total", statistics.responses_sent as f64);
 }

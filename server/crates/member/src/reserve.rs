@@ -53,11 +53,11 @@ fn replenish(member_directory: &Path) -> io::Result<bool> {
     if fs::metadata(&path).is_ok_and(|file| file.len() > 0) {
         return Ok(false);
     }
-    let (free, bytes) = free_and_reserve_bytes(member_directory)?;
-    if (bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free) {
-        fallocate(File::create(&path)?, FallocateFlags::empty(), 0, bytes)?;
+    let (free, reserve_bytes) = free_and_reserve_bytes(member_directory)?;
+    if (reserve_bytes + HEADROOM_BYTES..AMPLE_FREE_BYTES).contains(&free) {
+        fallocate(File::create(&path)?, FallocateFlags::empty(), 0, reserve_bytes)?;
     }
-    Ok(free < bytes / 4 * 3)
+    Ok(free < reserve_bytes / 4 * 3)
 }
 
 /// Maintains the reserve file. Makes this member reject puts while its own disk is nearly full, unless a quorum of

@@ -133,14 +133,14 @@ impl Member {
 
     fn rate_limiter(&self) -> impl FnMut(usize) {
         let rate = self.options.scrub_bytes_per_second;
-        let (mut cost, mut read, mut burst_started) = (0, 0, Instant::now());
+        let (mut cost, mut bytes_read, mut burst_started) = (0, 0, Instant::now());
         move |bytes| {
-            read += bytes;
+            bytes_read += bytes;
             cost += bytes + ROW_COST_BYTES;
             if cost < BURST_BYTES {
                 return;
             }
-            METRICS.scrub_bytes.inc_by(std::mem::take(&mut read) as u64);
+            METRICS.scrub_bytes.inc_by(std::mem::take(&mut bytes_read) as u64);
             if rate > 0 && self.scrubs.urgent_count.load(Ordering::Relaxed) == 0 {
                 let budget = Duration::from_secs_f64(cost as f64 / rate as f64);
                 thread::sleep(budget.saturating_sub(burst_started.elapsed()));
@@ -208,7 +208,7 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
 /// Runs scheduled and requested scrubs until the member stops.
 pub(crate) async fn run(member: Arc<Member>) {
     let mut last_attempt: Option<tokio::time::Instant> = None;
-    let mut recheck = (tokio::time::Instant::now(), RECHECK_INTERVAL_MIN);
+    let (mut rechecked_at, mut recheck_delay) = (tokio::time::Instant::now(), RECHECK_INTERVAL_MIN);
     while member.replication.sleep(POLL_INTERVAL).await {
         if member.health.recovery().is_some() {
             continue;
@@ -222,15 +222,15 @@ pub(crate) async fn run(member: Arc<Member>) {
         });
         // Corruption that is still unrepaired may have been a transient error. Recheck it with exponential backoff.
         if member.health.corruption().is_none() {
-            recheck = (now, RECHECK_INTERVAL_MIN);
+            (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
         }
-        let is_recheck = now - recheck.0 >= recheck.1;
+        let is_recheck = now - rechecked_at >= recheck_delay;
         if member.health.take_scrub_request() {
             // The result is logged.
             let _ = member.scrub(ScrubRate::Urgent).await;
         } else if (is_scheduled || is_recheck) && member.scrubs.running.try_lock().is_some() {
             last_attempt = Some(now);
-            recheck = (now, (2 * recheck.1).min(RETRY_INTERVAL));
+            (rechecked_at, recheck_delay) = (now, (2 * recheck_delay).min(RETRY_INTERVAL));
             let member = Arc::clone(&member);
             tokio::spawn(async move { member.scrub(ScrubRate::Limited).await });
         }

@@ -182,9 +182,9 @@ impl StateMachine {
             entries.into_iter().map(Entry::decode).collect::<Result<Vec<_>, _>>()?;
         let mut memberships = memberships.into_iter();
         while !remaining.is_empty() {
-            let after = remaining.split_off(batch_len(&remaining));
+            let rest = remaining.split_off(batch_len(&remaining));
             self.apply_batch(remaining, &mut memberships)?;
-            remaining = after;
+            remaining = rest;
         }
         Ok(())
     }

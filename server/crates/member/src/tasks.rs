@@ -80,7 +80,7 @@ pub fn start_threads(
     member: &Arc<Member>,
     on_fatal_error: impl Fn(String) + Clone + Send + 'static,
 ) -> io::Result<()> {
-    for (name, body) in [
+    for (name, run) in [
         ("watch", Hub::run as fn(&Hub) -> Result<(), EngineError>),
         ("watch-catch-up", Hub::run_catch_up),
     ] {
@@ -88,17 +88,17 @@ pub fn start_threads(
         let (on_fatal_error, health) = (on_fatal_error.clone(), Arc::clone(&member.health));
         let thread = thread::Builder::new().name(name.to_owned());
         thread.spawn(move || {
-            if let Err(error) = body(&hub) {
+            if let Err(error) = run(&hub) {
                 health.report_if_corruption(&error);
                 on_fatal_error(format!("watch failed: {error}"));
             }
         })?;
     }
     let state = Arc::clone(member.keyspace.state());
-    let (batch, delay) =
+    let (batch_revisions, sleep_interval) =
         (member.options.compaction_batch_revisions, member.options.compaction_sleep_interval);
     let thread = thread::Builder::new().name("compaction".to_owned());
-    thread.spawn(move || state.run_compaction(batch, delay, on_fatal_error))?;
+    thread.spawn(move || state.run_compaction(batch_revisions, sleep_interval, on_fatal_error))?;
     Ok(())
 }
 
@@ -322,8 +322,8 @@ pub async fn expire_leases(member: Arc<Member>) {
             let keyspace = Arc::clone(&member.keyspace);
             // A lost checkpoint is harmless: the next one is due in five minutes.
             tokio::spawn(async move {
-                let proposed = keyspace.propose(request, &Credentials::None);
-                proposed.await.map(drop)
+                let proposal = keyspace.propose(request, &Credentials::None);
+                proposal.await.map(drop)
             });
         }
         let timeout = member.replication.request_timeout();

@@ -107,8 +107,8 @@ impl Mirror {
         let space = self.keyspace.space();
         let mut quotas = self.peer_quotas().await;
         quotas.push((space.used_bytes(), space.quota_bytes()));
-        let full_quota = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
-        if let Some(quota) = quotas.into_iter().filter_map(full_quota).min() {
+        let if_reached = |(used, quota): (u64, Option<u64>)| quota.filter(|quota| used >= *quota);
+        if let Some(quota) = quotas.into_iter().filter_map(if_reached).min() {
             blockers.push(format!(
                 "this cluster stores {} bytes and would reject writes after the cutover: raise --quota-backend-bytes, which is {quota}, on all members",
                 space.used_bytes(),

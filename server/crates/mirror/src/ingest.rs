@@ -107,19 +107,19 @@ impl Mirror {
     async fn run_while_mirroring(&self) {
         let replication = self.keyspace.replication();
         let mut status = replication.watch_status();
-        let role = |status: &ConsensusStatus| {
+        let role_and_term = |status: &ConsensusStatus| {
             let is_leader = status.leader == Some(replication.member_id);
             (is_leader, status.term)
         };
         while self.keyspace.is_mirroring() && !replication.is_stopping() {
-            let initial_role = role(&status.borrow_and_update());
-            let (is_leader, _) = initial_role;
+            let initial = role_and_term(&status.borrow_and_update());
+            let (is_leader, _) = initial;
             tokio::select! {
                 () = self.run_as_leader(), if is_leader => {}
                 () = self.volunteer_as_leader(), if !is_leader => {}
                 () = self.keyspace.mirror().wait_until_authoritative() => {}
                 () = replication.stopped() => return,
-                changed = status.wait_for(|status| role(status) != initial_role) => if changed.is_err() { return },
+                changed = status.wait_for(|status| role_and_term(status) != initial) => if changed.is_err() { return },
             }
             METRICS.mirror_source_revision.set(0);
         }
@@ -129,11 +129,11 @@ impl Mirror {
     async fn run_as_leader(&self) {
         let mirror_source = async {
             loop {
-                let next = Instant::now() + RETRY_INTERVAL;
+                let retry_at = Instant::now() + RETRY_INTERVAL;
                 if let Err(error) = self.mirror_source().await {
                     self.report_stall(&error).await;
                 }
-                tokio::time::sleep_until(next).await;
+                tokio::time::sleep_until(retry_at).await;
             }
         };
         tokio::select! {
@@ -405,9 +405,9 @@ impl Mirror {
             next = if response.fragment {
                 // A fragment's last revision may continue in the next response. Earlier revisions are complete.
                 if bytes >= BATCH_BYTES {
-                    let last = events.split_off(start_of_last_revision(&events));
-                    bytes = last.iter().map(event_bytes).sum();
-                    self.propose_changes(std::mem::replace(&mut events, last), term).await?;
+                    let incomplete = events.split_off(start_of_last_revision(&events));
+                    bytes = incomplete.iter().map(event_bytes).sum();
+                    self.propose_changes(std::mem::replace(&mut events, incomplete), term).await?;
                 }
                 let next = queue.recv().await;
                 Some(next.unwrap_or_else(|| Err(Status::unavailable("the watch ended"))))
@@ -427,11 +427,11 @@ impl Mirror {
         self.idle_watch_timeouts.store(0, Ordering::Relaxed);
         let granted_leases = self.fetch_unknown_leases(&events).await?;
         self.is_applying.store(true, Ordering::Relaxed);
-        let applied =
+        let proposal =
             self.propose(MirrorBatch { events, granted_leases, term, ..MirrorBatch::default() });
-        let applied = applied.await;
+        let result = proposal.await;
         self.is_applying.store(false, Ordering::Relaxed);
-        applied
+        result
     }
 
     pub(crate) async fn propose(&self, batch: MirrorBatch) -> Result<(), IngestError> {
@@ -472,8 +472,8 @@ impl Mirror {
     }
 
     pub(crate) async fn sync_compactions(&self) -> Result<(), IngestError> {
-        let known = self.keyspace.reader().compact_revision();
-        let Some(compact_revision) = self.source.compact_revision_after(known).await? else {
+        let local = self.keyspace.reader().compact_revision();
+        let Some(compact_revision) = self.source.compact_revision_after(local).await? else {
             return Ok(());
         };
         self.propose(MirrorBatch { compact_revision, ..MirrorBatch::default() }).await

@@ -127,9 +127,9 @@ fn rejected(reason: impl Into<String>) -> IngestError {
 impl<'a> Replay<'a> {
     /// Runs the preflight checks on the target.
     async fn begin(mirror: &'a Mirror) -> Result<Self, IngestError> {
-        let source = &mirror.source;
-        let status: StatusResponse = source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
-        let header = source.header().await?;
+        let target = &mirror.source;
+        let status: StatusResponse = target.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
+        let header = target.header().await?;
         if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
             return Err(rejected("--mirror-endpoints point to this cluster itself"));
         }
@@ -140,7 +140,7 @@ impl<'a> Replay<'a> {
             return Err(rejected(reason));
         }
         let leases: LeaseLeasesResponse =
-            source.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
+            target.invoke(&rpc::LEASE_LEASES, &LeaseLeasesRequest {}).await?;
         let replay = Self {
             mirror,
             cluster_id: header.cluster_id,
@@ -283,9 +283,9 @@ impl<'a> Replay<'a> {
             return Ok(None);
         };
         let request = LeaseTimeToLiveRequest { id, keys: true };
-        let source = &self.mirror.source;
+        let target = &self.mirror.source;
         let lease: LeaseTimeToLiveResponse =
-            source.invoke(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
+            target.invoke(&rpc::LEASE_TIME_TO_LIVE, &request).await?;
         let deleted: HashSet<_> = events.iter().map(|event| &event.key).collect();
         let attached: HashSet<_> = lease.keys.iter().collect();
         Ok((deleted == attached).then_some(id))
@@ -298,8 +298,8 @@ impl<'a> Replay<'a> {
             id,
             ttl: lease.map_or(REVOKED_LEASE_TTL, |lease| lease.granted_ttl),
         };
-        let source = &self.mirror.source;
-        let _: LeaseGrantResponse = source.invoke(&rpc::LEASE_GRANT, &request).await?;
+        let target = &self.mirror.source;
+        let _: LeaseGrantResponse = target.invoke(&rpc::LEASE_GRANT, &request).await?;
         self.leases.lock().insert(id);
         Ok(())
     }
@@ -325,8 +325,8 @@ impl<'a> Replay<'a> {
     /// Revokes a lease on the target and returns the target's revision.
     async fn revoke(&self, id: i64) -> Result<i64, IngestError> {
         let request = LeaseRevokeRequest { id };
-        let source = &self.mirror.source;
-        let response: LeaseRevokeResponse = source.invoke(&rpc::LEASE_REVOKE, &request).await?;
+        let target = &self.mirror.source;
+        let response: LeaseRevokeResponse = target.invoke(&rpc::LEASE_REVOKE, &request).await?;
         Ok(response.header.map_or(0, |header| header.revision))
     }
 
@@ -338,8 +338,8 @@ impl<'a> Replay<'a> {
         }
         let request = CompactionRequest { revision, physical };
         let timeout = if physical { NO_TIMEOUT } else { CALL_TIMEOUT };
-        let source = &self.mirror.source;
-        let response = source.invoke_at(None, timeout, &rpc::COMPACT, &request);
+        let target = &self.mirror.source;
+        let response = target.invoke_at(None, timeout, &rpc::COMPACT, &request);
         let response: Result<CompactionResponse, _> = response.await;
         match response {
             Ok(_) | Err(RequestError::Etcd(EtcdError::Compacted)) => Ok(()),

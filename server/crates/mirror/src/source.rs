@@ -132,17 +132,17 @@ impl SourceCluster {
     /// Picks the endpoint best suited for slow work: neither the one serving the watch, nor the leader, which renews
     /// leases.
     pub async fn least_loaded_endpoint(&self) -> String {
-        let names = self.cluster.endpoints_without_watches();
-        for name in &names {
+        let endpoints = self.cluster.endpoints_without_watches();
+        for endpoint in &endpoints {
             let request = StatusRequest::default();
-            let status = self.invoke_at(Some(name), STATUS_TIMEOUT, &rpc::STATUS, &request);
+            let status = self.invoke_at(Some(endpoint), STATUS_TIMEOUT, &rpc::STATUS, &request);
             if let Ok(StatusResponse { header, leader, .. }) = status.await
                 && header.is_some_and(|header| header.member_id != leader)
             {
-                return name.clone();
+                return endpoint.clone();
             }
         }
-        names.into_iter().next().unwrap_or_default()
+        endpoints.into_iter().next().unwrap_or_default()
     }
 
     /// Connects to every endpoint whose connection is missing or lost.
@@ -266,10 +266,10 @@ impl SourceCluster {
             let message = message.map_err(|status| to_request_error(&status))?;
             let part = SnapshotResponse::decode(message).map_err(|error| save_error(&error))?;
             written += part.blob.len() as u64;
-            let bytes = written + part.remaining_bytes;
-            if bytes > bytes_max {
+            let total_bytes = written + part.remaining_bytes;
+            if total_bytes > bytes_max {
                 return Err(save_error(&format!(
-                    "it has {bytes} bytes, and there is room for {bytes_max}: give this member a larger volume"
+                    "it has {total_bytes} bytes, and there is room for {bytes_max}: give this member a larger volume"
                 )));
             }
             let result = file.write_all(&part.blob).await;

@@ -51,7 +51,7 @@ impl ListenerKind {
         };
         // A new descriptor gets the lowest free number, so its number is a lower bound on the count of open
         // descriptors.
-        let copy = listener.as_fd().try_clone_to_owned();
-        copy.is_ok_and(|copy| u64::from(copy.as_raw_fd().unsigned_abs()) < limit - reserved)
+        let duplicate = listener.as_fd().try_clone_to_owned();
+        duplicate.is_ok_and(|fd| u64::from(fd.as_raw_fd().unsigned_abs()) < limit - reserved)
     }
 }

@@ -55,10 +55,10 @@ impl Connection {
     {
         let open = move || {
             let (transport, stream) = (transport.clone(), dial());
-            let opened = async move { open(&transport, stream.await?).await };
-            tokio::time::timeout(timeout, opened)
-                .map(|opened| match opened {
-                    Ok(opened) => opened.map_err(|error| root_cause(&error)),
+            let attempt = async move { open(&transport, stream.await?).await };
+            tokio::time::timeout(timeout, attempt)
+                .map(|result| match result {
+                    Ok(result) => result.map_err(|error| root_cause(&error)),
                     Err(_) => Err(ChannelError::Timeout),
                 })
                 .boxed()
@@ -79,15 +79,15 @@ impl Connection {
                     attempt.clone()
                 }
                 _ => {
-                    let opening = tokio::spawn((self.open)());
-                    let opened = opening
-                        .map(|joined| joined.unwrap_or_else(|error| Err(root_cause(&error))));
-                    latest_attempt.insert(opened.boxed().shared()).clone()
+                    let task = tokio::spawn((self.open)());
+                    let attempt =
+                        task.map(|joined| joined.unwrap_or_else(|error| Err(root_cause(&error))));
+                    latest_attempt.insert(attempt.boxed().shared()).clone()
                 }
             }
         };
-        let opened = tokio::time::timeout(FAILOVER_DELAY, latest_attempt).await;
-        opened.unwrap_or(Err(ChannelError::Timeout))
+        let result = tokio::time::timeout(FAILOVER_DELAY, latest_attempt).await;
+        result.unwrap_or(Err(ChannelError::Timeout))
     }
 
     /// Sends a request.
@@ -96,8 +96,8 @@ impl Connection {
     /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request may have taken effect.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
         let mut channel = self.open().await?;
-        let sent = async { channel.ready().await?.call(request).await };
-        sent.await.map_err(|error| {
+        let response = async { channel.ready().await?.call(request).await };
+        response.await.map_err(|error| {
             if is_disconnected(&error) {
                 *self.latest_attempt.lock() = None;
             }
@@ -175,33 +175,33 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_silent_server_does_not_count_as_connected() {
-        let (connection, count) = connection(|mut server| {
+        let (connection, dial_count) = connection(|mut server| {
             tokio::spawn(async move { server.read_to_end(&mut Vec::new()).await });
         });
         let started = tokio::time::Instant::now();
         for _ in 0..4 {
-            let sent = connection.send(request()).await;
-            assert!(sent.is_err(), "{sent:?}");
+            let result = connection.send(request()).await;
+            assert!(result.is_err(), "{result:?}");
         }
         assert_eq!(started.elapsed(), 4 * FAILOVER_DELAY);
-        assert_eq!(count.load(Ordering::Relaxed), 1);
+        assert_eq!(dial_count.load(Ordering::Relaxed), 1);
         // The connection redials once the first attempt has reached its timeout of 1 s.
         tokio::time::sleep(FAILOVER_DELAY).await;
         assert!(connection.open().await.is_err());
-        assert_eq!(count.load(Ordering::Relaxed), 2);
+        assert_eq!(dial_count.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test]
     async fn a_lost_connection_is_replaced() {
-        let (connection, count) = connection(|mut server| {
+        let (connection, dial_count) = connection(|mut server| {
             tokio::spawn(async move { server.write_all(&SETTINGS).await });
         });
-        let sent = connection.send(request()).await;
-        assert!(sent.is_err(), "the server closed the connection");
+        let result = connection.send(request()).await;
+        assert!(result.is_err(), "the server closed the connection");
         let reconnect = async {
-            while count.load(Ordering::Relaxed) < 2 {
-                let sent = connection.send(request()).await;
-                assert!(sent.is_err(), "the server closed the connection");
+            while dial_count.load(Ordering::Relaxed) < 2 {
+                let result = connection.send(request()).await;
+                assert!(result.is_err(), "the server closed the connection");
             }
         };
         let reconnect = tokio::time::timeout(Duration::from_secs(30), reconnect).await;

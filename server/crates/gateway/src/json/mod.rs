@@ -65,13 +65,13 @@ pub struct Gateway<S> {
     limits: Limits,
     /// Limits concurrent calls. etcd's gateway is a gRPC client with one connection, so all its requests share one
     /// stream limit.
-    streams: Arc<Semaphore>,
+    stream_permits: Arc<Semaphore>,
 }
 
 impl<S: LocalService> Gateway<S> {
     /// Creates a gateway to `services` with at most `streams_max` concurrent calls.
     pub fn new(services: S, limits: Limits, streams_max: usize) -> Self {
-        Self { services, limits, streams: Arc::new(Semaphore::new(streams_max)) }
+        Self { services, limits, stream_permits: Arc::new(Semaphore::new(streams_max)) }
     }
 
     /// Handles a request under [`PREFIX`].
@@ -149,17 +149,17 @@ impl<S: LocalService> Gateway<S> {
             return Ok(stream_lines(route, responses, None, permit).await);
         }
         let mut json = String::new();
-        let result = responses.single_message().await?;
-        transcode::protobuf_to_json(result, &route.output, &mut json).map_err(internal_error)?;
+        let output = responses.single_message().await?;
+        transcode::protobuf_to_json(output, &route.output, &mut json).map_err(internal_error)?;
         let mut response = json_response(StatusCode::OK, json);
         add_call_metadata(response.headers_mut());
         Ok(response)
     }
 
     async fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
-        let streams = Arc::clone(&self.streams);
+        let stream_permits = Arc::clone(&self.stream_permits);
         // The semaphore is never closed.
-        streams.acquire_owned().await.ok()
+        stream_permits.acquire_owned().await.ok()
     }
 
     fn json_bytes_max(&self) -> usize {
@@ -185,7 +185,7 @@ impl<S: LocalService> Gateway<S> {
             body.drain().await;
             return Err(self.too_large(content_length.unwrap_or_default()));
         }
-        let next = |buffer: &mut JsonReader| {
+        let next_message = |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);
             message.map_err(|error| Status::invalid_argument(error.to_string()))
         };
@@ -198,12 +198,12 @@ impl<S: LocalService> Gateway<S> {
                 let length = buffer.len() + body.drain().await;
                 return Err(self.too_large(length));
             }
-            if is_streaming_body && let Some(message) = next(&mut buffer)? {
+            if is_streaming_body && let Some(message) = next_message(&mut buffer)? {
                 return Ok(message);
             }
         }
         // Anything after the first value is ignored, as in etcd.
-        if let Some(message) = next(&mut buffer)? {
+        if let Some(message) = next_message(&mut buffer)? {
             return Ok(message);
         }
         buffer.check_end().map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -391,8 +391,8 @@ fn result_line(route: &Route, message: Bytes) -> Result<Bytes, Status> {
 ///
 /// This makes nginx flush: it buffers the tail of a large chunk until more data arrives.
 fn chunks(mut line: Bytes) -> impl Iterator<Item = Bytes> {
-    let end = (line.len() > SINGLE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
-    std::iter::once(line).chain(end)
+    let newline = (line.len() > SINGLE_CHUNK_BYTES_MAX).then(|| line.split_off(line.len() - 1));
+    std::iter::once(line).chain(newline)
 }
 
 /// Streams the responses of a call as one line each, followed by an error line if the call fails.

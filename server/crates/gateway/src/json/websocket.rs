@@ -76,11 +76,11 @@ pub fn upgrade<S: LocalService>(
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer"));
-    let call = inner_request(&request);
+    let gateway_request = inner_request(&request);
     let upgraded = hyper::upgrade::on(&mut request);
     tokio::spawn(async move {
         match upgraded.await {
-            Ok(upgraded) => serve(gateway, call, upgraded).await,
+            Ok(upgraded) => serve(gateway, gateway_request, upgraded).await,
             Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
         }
     });
@@ -132,7 +132,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
 
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
 
-async fn serve<S: LocalService>(gateway: Gateway<S>, call: Request<()>, upgraded: Upgraded) {
+async fn serve<S: LocalService>(gateway: Gateway<S>, request: Request<()>, upgraded: Upgraded) {
     let limit = gateway.json_bytes_max();
     let config =
         WebSocketConfig::default().max_message_size(Some(limit)).max_frame_size(Some(limit));
@@ -158,7 +158,7 @@ async fn serve<S: LocalService>(gateway: Gateway<S>, call: Request<()>, upgraded
     };
     let respond = async {
         let body = streamed(ReceiverStream::new(requests));
-        let response = gateway.call(call.map(|()| RequestBody::Local(body))).await;
+        let response = gateway.call(request.map(|()| RequestBody::Local(body))).await;
         send_lines(response.into_body(), &mut outgoing).await;
     };
     tokio::select! {

@@ -94,12 +94,12 @@ impl<S: LocalService> RequestContext<S> {
         let created = watch.next_response().await?.ok_or_else(|| {
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "the member is stopping")
         })?;
-        let current = created.header.map_or(0, |header| header.revision);
+        let current_revision = created.header.map_or(0, |header| header.revision);
         // This event's ID lets a client resume even if it disconnects before the first change.
         let ready = format_event(
             "ready",
-            Some(last_revision.unwrap_or(current)),
-            &json!({ "revision": current }),
+            Some(last_revision.unwrap_or(current_revision)),
+            &json!({ "revision": current_revision }),
         );
         let chunks = async_stream::stream! {
             yield ready;
@@ -123,7 +123,7 @@ impl<S: LocalService> RequestContext<S> {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        set_revision(headers, current);
+        set_revision(headers, current_revision);
         Ok(response)
     }
 

@@ -33,7 +33,7 @@ struct KeyState {
 
 impl KeyState {
     /// The mod revision, or 0 for a key that does not exist.
-    fn revision(&self) -> i64 {
+    fn mod_revision(&self) -> i64 {
         self.pair.as_ref().map_or(0, |pair| pair.mod_revision)
     }
 }
@@ -70,15 +70,15 @@ impl<S: LocalService> RequestContext<S> {
         let wait = self.wait_seconds(&query)?;
         let mut state = self.read(&request).await?;
         if let Some(seconds) = wait
-            && conditions.is_not_modified(state.revision())
+            && conditions.is_not_modified(state.mod_revision())
         {
             self.wait_for_change(&key, state.store_revision, seconds).await?;
             state = self.read(&request).await?;
         }
-        if conditions.if_match_fails(state.revision()) {
-            return Err(precondition_failed(state.revision()));
+        if conditions.if_match_fails(state.mod_revision()) {
+            return Err(precondition_failed(state.mod_revision()));
         }
-        let mut response = if conditions.is_not_modified(state.revision()) {
+        let mut response = if conditions.is_not_modified(state.mod_revision()) {
             empty_response(StatusCode::NOT_MODIFIED)
         } else {
             match &state.pair {
@@ -94,7 +94,7 @@ impl<S: LocalService> RequestContext<S> {
             }
         };
         let headers = response.headers_mut();
-        headers.insert(header::ETAG, entity_tag(state.revision()));
+        headers.insert(header::ETAG, entity_tag(state.mod_revision()));
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
         set_revision(headers, state.store_revision);
         if let Some(seconds) = wait
@@ -160,15 +160,15 @@ impl<S: LocalService> RequestContext<S> {
         let put_lease = self.resolve_lease(&query).await?;
         let put =
             PutRequest { key: key.clone(), value, lease: put_lease.lease, ..Default::default() };
-        let written = if conditions.is_empty() {
+        let result = if conditions.is_empty() {
             self.put_unconditionally(&put).await
         } else {
             let write = operation(request_op::Request::RequestPut(put));
-            let written = self.write_if(&key, write, &conditions).await;
-            written.map(|(response, is_new)| (is_new, txn_revision(&response)))
+            let result = self.write_if(&key, write, &conditions).await;
+            result.map(|(response, is_new)| (is_new, txn_revision(&response)))
         };
-        let (created, revision) = match written {
-            Ok(written) => written,
+        let (created, revision) = match result {
+            Ok(outcome) => outcome,
             Err(problem) => {
                 // If the put may have been applied, revoking its lease would delete the key.
                 if problem.is_rejection() {
@@ -225,17 +225,17 @@ impl<S: LocalService> RequestContext<S> {
     /// Writes unconditionally. Returns whether the key is new, and the revision.
     async fn put_unconditionally(&self, put: &PutRequest) -> Result<(bool, i64), Problem> {
         let with_prev_kv = PutRequest { prev_kv: true, ..put.clone() };
-        let written: Result<PutResponse, _> =
+        let result: Result<PutResponse, _> =
             self.client.unary(rpc::PUT.path(), &with_prev_kv).await;
-        let (created, written) = match written {
-            Ok(written) => (written.prev_kv.is_none(), written),
+        let (created, response) = match result {
+            Ok(response) => (response.prev_kv.is_none(), response),
             // A client that may write but not read must not be able to see whether the key existed.
             Err(status) if status.code() == Code::PermissionDenied => {
                 (false, self.client.unary(rpc::PUT.path(), put).await?)
             }
             Err(status) => return Err(status.into()),
         };
-        let revision = written.header.map_or(0, |header| header.revision);
+        let revision = response.header.map_or(0, |header| header.revision);
         Ok((created, revision))
     }
 
@@ -249,7 +249,7 @@ impl<S: LocalService> RequestContext<S> {
         let read_request = RangeRequest { key: key.clone(), keys_only: true, ..Default::default() };
         let mut prev_revision = None;
         if conditions.needs_read() {
-            let current_revision = self.read(&read_request).await?.revision();
+            let current_revision = self.read(&read_request).await?.mod_revision();
             if conditions.if_match_fails(current_revision) {
                 return Err(precondition_failed(current_revision));
             }
@@ -280,10 +280,10 @@ impl<S: LocalService> RequestContext<S> {
         let conditions = Conditions::parse(&self.parts.headers)?;
         let request = DeleteRangeRequest { key: key.clone(), ..Default::default() };
         let (deleted, revision) = if conditions.is_empty() {
-            let deleted: DeleteRangeResponse =
+            let response: DeleteRangeResponse =
                 self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
-            let revision = deleted.header.map_or(0, |header| header.revision);
-            (deleted.deleted, revision)
+            let revision = response.header.map_or(0, |header| header.revision);
+            (response.deleted, revision)
         } else {
             let delete = operation(request_op::Request::RequestDeleteRange(request));
             let (txn, _) = self.write_if(&key, delete, &conditions).await?;

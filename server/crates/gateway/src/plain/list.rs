@@ -39,8 +39,8 @@ impl<S: LocalService> RequestContext<S> {
         let parameters = ["prefix", "after", "limit", "revision", "values", "serializable"];
         let query = Query::parse(&self.parts.uri, &parameters)?;
         let prefix = query.bytes("prefix").unwrap_or_default();
-        let values = query.flag("values")?;
-        let limit_max = if values { PAGE_ITEMS_WITH_VALUES_MAX } else { PAGE_ITEMS_MAX };
+        let with_values = query.flag("values")?;
+        let limit_max = if with_values { PAGE_ITEMS_WITH_VALUES_MAX } else { PAGE_ITEMS_MAX };
         let limit = query.integer("limit", 1)?.unwrap_or(PAGE_ITEMS_DEFAULT).min(limit_max);
         let (mut key, range_end) = prefix_range(prefix);
         if let Some(after) = query.bytes("after") {
@@ -55,7 +55,7 @@ impl<S: LocalService> RequestContext<S> {
             limit,
             revision: query.integer("revision", 0)?.unwrap_or(0),
             serializable: query.flag("serializable")?,
-            keys_only: !values,
+            keys_only: !with_values,
             ..Default::default()
         };
         let response = self.range(&request).await?;
@@ -68,11 +68,11 @@ impl<S: LocalService> RequestContext<S> {
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());
         page.insert("remaining".into(), (response.count - item_count).into());
-        page.insert("items".into(), pairs.iter().map(|pair| kv_to_json(pair, values)).collect());
+        page.insert("items".into(), pairs.iter().map(|kv| kv_to_json(kv, with_values)).collect());
         let next = pairs
             .last()
             .filter(|_| response.more)
-            .map(|last| next_page_url(prefix, &last.key, revision, limit, values));
+            .map(|last| next_page_url(prefix, &last.key, revision, limit, with_values));
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
@@ -101,10 +101,10 @@ impl<S: LocalService> RequestContext<S> {
         }
         let (key, range_end) = prefix_range(prefix);
         let request = DeleteRangeRequest { key, range_end, ..Default::default() };
-        let deleted: DeleteRangeResponse =
+        let delete_response: DeleteRangeResponse =
             self.client.unary(rpc::DELETE_RANGE.path(), &request).await?;
-        let revision = deleted.header.map_or(0, |header| header.revision);
-        let body = json!({ "deleted": deleted.deleted, "revision": revision });
+        let revision = delete_response.header.map_or(0, |header| header.revision);
+        let body = json!({ "deleted": delete_response.deleted, "revision": revision });
         let mut response = super::json(StatusCode::OK, body.to_string().into());
         set_revision(response.headers_mut(), revision);
         Ok(response)

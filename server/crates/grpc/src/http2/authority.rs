@@ -269,7 +269,7 @@ mod tests {
 
     #[test]
     fn valid_or_irreplaceable_authorities_and_other_headers_are_unchanged() {
-        for other in [
+        for input in [
             block(&huffman_field(VALID_AUTHORITY)),
             // An indexed field, an empty value, and an invalid authority as the value of another header.
             block(&[0xbe]),
@@ -278,7 +278,7 @@ mod tests {
             // A value of one `#`: no letter has a 12-bit Huffman code.
             block(&[0x41, 0x82, 0xff, 0xaf]),
         ] {
-            assert_eq!(rewrite_block(0, &other), other);
+            assert_eq!(rewrite_block(0, &input), input);
         }
     }
 

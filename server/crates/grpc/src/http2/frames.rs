@@ -119,9 +119,9 @@ impl FrameQueue {
     /// Calls `visit` for each new frame header, with the payload if it is complete and within hyper's size limit.
     pub(super) fn inspect(&mut self, mut visit: impl FnMut(FrameHeader, &mut [u8])) {
         loop {
-            let payload = self.payload_left.min(self.bytes.len() - self.inspected);
-            self.inspected += payload;
-            self.payload_left -= payload;
+            let skipped_bytes = self.payload_left.min(self.bytes.len() - self.inspected);
+            self.inspected += skipped_bytes;
+            self.payload_left -= skipped_bytes;
             let Some(header) = FrameHeader::parse(&self.bytes[self.inspected..]) else {
                 return;
             };

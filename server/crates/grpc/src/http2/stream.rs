@@ -260,11 +260,11 @@ mod tests {
             count.fetch_add(1, Ordering::Relaxed);
         });
         let stream = FrameStream::new(socket, None);
-        let mut hyper = stream.clone();
+        let mut hyper_side = stream.clone();
         let mut serving = pin!(stream.serve(async move {
             for number in 0..50 {
-                hyper.write_all(&response(number)).await.unwrap();
-                hyper.flush().await.unwrap();
+                hyper_side.write_all(&response(number)).await.unwrap();
+                hyper_side.flush().await.unwrap();
             }
             pending().await
         }));
@@ -280,16 +280,16 @@ mod tests {
         const RESPONSES: u32 = 1000;
         let (mut client, socket) = duplex(1500);
         let stream = FrameStream::new(socket, None);
-        let mut hyper = stream.clone();
+        let mut hyper_side = stream.clone();
         let written = Arc::new(AtomicUsize::new(0));
         let count = Arc::clone(&written);
         let mut serving = pin!(stream.serve(async move {
             for number in 0..RESPONSES {
                 let frame = response(number);
-                hyper.write_all(&frame).await.unwrap();
+                hyper_side.write_all(&frame).await.unwrap();
                 count.fetch_add(frame.len(), Ordering::Relaxed);
             }
-            hyper.shutdown().await.unwrap();
+            hyper_side.shutdown().await.unwrap();
             Ok(())
         }));
         for _ in 0..10 {
@@ -312,22 +312,22 @@ mod tests {
         client.write_all(PREFACE).await.unwrap();
         client.write_all(&sent).await.unwrap();
         let stream = FrameStream::new(socket, None);
-        let mut hyper = stream.clone();
-        let read = Arc::new(AtomicUsize::new(0));
-        let count = Arc::clone(&read);
+        let mut hyper_side = stream.clone();
+        let bytes_read = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&bytes_read);
         let mut serving = pin!(stream.serve(async move {
             let mut buffer = [0; 1000];
             loop {
-                let bytes = hyper.read(&mut buffer).await.unwrap();
+                let bytes = hyper_side.read(&mut buffer).await.unwrap();
                 count.fetch_add(bytes, Ordering::Relaxed);
             }
         }));
         assert!(poll!(serving.as_mut()).is_pending());
-        let in_one_poll = read.load(Ordering::Relaxed);
+        let in_one_poll = bytes_read.load(Ordering::Relaxed);
         assert!((READ_BUDGET_BYTES..2 * READ_BUDGET_BYTES).contains(&in_one_poll));
         // The connection must resume reading even though the client sends nothing more.
         let wait_until_all_read = async {
-            while read.load(Ordering::Relaxed) < PREFACE.len() + sent.len() {
+            while bytes_read.load(Ordering::Relaxed) < PREFACE.len() + sent.len() {
                 tokio::task::yield_now().await;
             }
         };
@@ -341,9 +341,9 @@ mod tests {
     async fn a_client_that_pings_too_often_gets_goaway() {
         let (mut client, socket) = duplex(4096);
         let stream = FrameStream::new(socket, Some(PingEnforcer::new(Duration::from_secs(5))));
-        let mut hyper = stream.clone();
+        let mut hyper_side = stream.clone();
         let serving = tokio::spawn(stream.serve(async move {
-            copy(&mut hyper, &mut sink()).await.unwrap();
+            copy(&mut hyper_side, &mut sink()).await.unwrap();
             Ok(())
         }));
         client.write_all(PREFACE).await.unwrap();

@@ -156,12 +156,12 @@ impl AuthManager {
 
     /// Begins applying a batch of commands.
     pub fn begin(&self) -> AuthBatch {
-        AuthBatch { state: self.state(), changed: false, tokens: Vec::new() }
+        AuthBatch { state: self.state(), changed: false, token_changes: Vec::new() }
     }
 
     /// Makes a batch's changes visible to requests. Call this once the batch has been written to storage.
     pub fn publish(&self, batch: AuthBatch) {
-        for change in batch.tokens {
+        for change in batch.token_changes {
             self.apply_token_change(change);
         }
         if batch.changed {
@@ -215,7 +215,7 @@ struct AppliedTokenChange {
 pub struct AuthBatch {
     state: Arc<AuthState>,
     changed: bool,
-    tokens: Vec<AppliedTokenChange>,
+    token_changes: Vec<AppliedTokenChange>,
 }
 
 /// The result of an auth command.
@@ -259,7 +259,7 @@ impl AuthBatch {
         for name in old.user_names().filter(|name| !tokens_stay_valid(name, &old, &self.state)) {
             // The index only matters for new tokens.
             let change = TokenChange::InvalidateUser(name.into());
-            self.tokens.push(AppliedTokenChange { index: LogIndex(0), change });
+            self.token_changes.push(AppliedTokenChange { index: LogIndex(0), change });
         }
         self.changed = true;
         for (key, _) in applier.scan_rows(Table::Auth, b"")? {
@@ -295,7 +295,7 @@ impl AuthBatch {
             }
         }
         if let Some(change) = tokens {
-            self.tokens.push(AppliedTokenChange { index, change });
+            self.token_changes.push(AppliedTokenChange { index, change });
         }
         Some(Ok(AuthApplied {
             index,

@@ -97,7 +97,7 @@ mod tests {
         let stall_detector = StallDetector::default();
         let mut record = MirrorState::default();
         let start = Instant::now();
-        let late = start + REPORT_TTL_MIN;
+        let expiry = start + REPORT_TTL_MIN;
         let reason = |record: &MirrorState, now| {
             stall_detector.evaluate(Some(record), now);
             stall_detector.stall().map(|stall| stall.reason)
@@ -105,9 +105,9 @@ mod tests {
         assert_eq!(reason(&record, start).as_deref(), Some(NO_REPORT));
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start), None);
-        assert_eq!(reason(&record, late).as_deref(), Some(NO_REPORT));
+        assert_eq!(reason(&record, expiry).as_deref(), Some(NO_REPORT));
         stall_detector.record_report("etcd is down".to_owned(), start);
-        assert_eq!(reason(&record, late).as_deref(), Some("etcd is down"));
+        assert_eq!(reason(&record, expiry).as_deref(), Some("etcd is down"));
         record.permanent_error = "compacted".to_owned();
         stall_detector.record_report(String::new(), start);
         assert_eq!(reason(&record, start).as_deref(), Some("compacted"));

@@ -185,23 +185,23 @@ impl Member {
         let response = self.replication.call_leader(&command, self, timeout).await;
         // Membership changes are not idempotent: if the response is lost, the retry fails with "member exists". So the
         // local apply result is authoritative.
-        let mut applied = pending.wait().now_or_never().flatten();
-        if applied.is_none() && (response.is_ok() || self.replication.leader().is_some()) {
+        let mut apply_result = pending.wait().now_or_never().flatten();
+        if apply_result.is_none() && (response.is_ok() || self.replication.leader().is_some()) {
             let caught_up = self.replication.catch_up_with_leader().await;
-            applied = pending.wait().now_or_never().flatten();
-            if applied.is_none() && response.is_ok() {
+            apply_result = pending.wait().now_or_never().flatten();
+            if apply_result.is_none() && response.is_ok() {
                 // The change succeeded, but the local member list may not reflect it yet.
                 caught_up?;
             }
         }
-        match (applied, response) {
+        match (apply_result, response) {
             (Some(Ok(members)), _) => Ok(members),
             (Some(Err(error)), _) => Err(error.into()),
             // This member received the change as part of a Raft snapshot, so there is no local apply result.
             (None, Ok(())) => Ok(self.member_list.list()),
             (None, Err(error)) => {
-                let applied = self.replication.consensus.applied_term();
-                let has_snapshot = applied.has_snapshot_since(applied_before);
+                let applied_after = self.replication.consensus.applied_term();
+                let has_snapshot = applied_after.has_snapshot_since(applied_before);
                 if has_snapshot && self.member_list.current().is_change_applied(&change) {
                     Ok(self.member_list.list())
                 } else {
@@ -308,11 +308,11 @@ impl Member {
     /// Members that were added as voters, are still Raft learners, and have caught up.
     fn ready_for_promotion(&self) -> Vec<MemberId> {
         let member_list = self.member_list.current();
-        let voters = self.replication.consensus.voters();
+        let raft_voters = self.replication.consensus.voters();
         member_list
             .voters()
             .map(|member| member.id())
-            .filter(|id| !voters.contains(id))
+            .filter(|id| !raft_voters.contains(id))
             .filter(|id| self.replication.peer_health.active_for(*id).is_some())
             .filter(|id| self.replication.consensus.has_caught_up(*id) == Some(true))
             .collect()
@@ -321,8 +321,8 @@ impl Member {
     fn has_started_quorum_after_adding_voter(&self) -> bool {
         let (started, voters) = self.voter_counts(None);
         // Adding a second member to a cluster of one must be possible, or it could never grow.
-        let members = voters + 1;
-        (started == 1 && members == 2) || started >= quorum_size(members)
+        let voters_after = voters + 1;
+        (started == 1 && voters_after == 2) || started >= quorum_size(voters_after)
     }
 
     fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
@@ -340,8 +340,8 @@ impl Member {
         }
         // The learner counts as a started voter of the future quorum.
         let (started, voters) = self.voter_counts(None);
-        let members = voters + 1;
-        if started + 1 < quorum_size(members) {
+        let voters_after = voters + 1;
+        if started + 1 < quorum_size(voters_after) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
         Ok(())

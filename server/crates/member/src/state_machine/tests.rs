@@ -35,10 +35,10 @@ const ENGINES: [EngineKind; 2] = [EngineKind::RocksDb, EngineKind::Memory];
 /// Timeout for waiting on another thread. Generous, because many tests share few cores.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-fn eventually(reason: &str, mut probe: impl FnMut() -> bool) {
+fn eventually(condition: &str, mut probe: impl FnMut() -> bool) {
     let started = Instant::now();
     while !probe() {
-        assert!(started.elapsed() < TIMEOUT, "still waiting: {reason}");
+        assert!(started.elapsed() < TIMEOUT, "still waiting: {condition}");
         thread::sleep(Duration::from_millis(10));
     }
 }
@@ -79,7 +79,7 @@ impl Member {
     /// A member with a snapshot of ten puts.
     fn with_snapshot(kind: EngineKind) -> Self {
         let member = Self::new(kind);
-        member.put(10);
+        member.apply_puts(10);
         member.machine.build_snapshot().unwrap();
         member
     }
@@ -121,7 +121,7 @@ impl Member {
         self.machine.apply(vec![entry], Vec::new())
     }
 
-    fn put(&self, count: usize) {
+    fn apply_puts(&self, count: usize) {
         for number in 0..count {
             self.apply(Request::Put(PutRequest {
                 key: Bytes::from_static(b"key"),
@@ -390,13 +390,13 @@ fn waiters_for_the_last_mirrored_revision_wake_only_once_it_is_readable() {
         batch.execute(command, Term(1), LogIndex(index), false).unwrap();
     }
     assert!(state.mirror.is_authoritative());
-    let mut last = std::pin::pin!(state.mirror.wait_for_revision(2));
-    assert_eq!(last.as_mut().now_or_never(), None);
+    let mut waiter = std::pin::pin!(state.mirror.wait_for_revision(2));
+    assert_eq!(waiter.as_mut().now_or_never(), None);
     batch.commit().unwrap().publish();
-    assert_eq!(last.now_or_never(), Some(true));
+    assert_eq!(waiter.now_or_never(), Some(true));
     assert_eq!(state.reader().revision(), 2);
-    let later = state.mirror.wait_for_revision(3);
-    assert_eq!(later.now_or_never(), Some(false));
+    let waiter_past_cutover = state.mirror.wait_for_revision(3);
+    assert_eq!(waiter_past_cutover.now_or_never(), Some(false));
 }
 
 #[test]
@@ -406,7 +406,7 @@ fn an_installed_snapshot_becomes_the_current_one() {
             let first = Member::with_snapshot(kind);
             let second = Member::new(kind);
             if has_older_snapshot {
-                second.put(5);
+                second.apply_puts(5);
                 second.machine.build_snapshot().unwrap();
             }
             second.install_from(&first);
@@ -420,7 +420,7 @@ fn an_installed_snapshot_becomes_the_current_one() {
             third.assert_snapshot_is_current();
             let hash = |member: &Member| member.machine.keyspace().reader().hash().unwrap();
             assert_eq!(hash(&third), hash(&first));
-            third.put(1);
+            third.apply_puts(1);
         }
     }
 }
@@ -430,7 +430,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
     for kind in ENGINES {
         let leader = Member::with_snapshot(kind);
         let follower = Member::new(kind);
-        follower.put(5);
+        follower.apply_puts(5);
         let old_engine = follower.machine.keyspace().reader().engine();
         follower.install_from(&leader);
         // Finish a build that started before the install.
@@ -442,7 +442,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
 
         // A crash may leave both the older and the newer snapshot on disk.
         let other = Member::new(kind);
-        other.put(5);
+        other.apply_puts(5);
         let engine = other.machine.keyspace().reader().engine();
         let built = follower.machine.engines.build_snapshot(&*engine);
         drop(built.unwrap());
@@ -457,7 +457,7 @@ fn a_concurrent_build_does_not_replace_a_newer_snapshot() {
 fn snapshot_can_be_replaced_at_the_same_index() {
     for kind in ENGINES {
         let member = Member::new(kind);
-        member.put(5);
+        member.apply_puts(5);
         let first = member.machine.build_snapshot().unwrap();
         // Build a second snapshot without applying any entry, as a defragmentation does.
         let second = member.machine.build_snapshot().unwrap();
@@ -479,7 +479,7 @@ fn snapshot_can_be_replaced_at_the_same_index() {
 fn replaced_database_is_kept_until_readers_finish() {
     let leader = Member::with_snapshot(EngineKind::RocksDb);
     let follower = Member::new(EngineKind::RocksDb);
-    follower.put(5);
+    follower.apply_puts(5);
     let reader = follower.machine.keyspace().reader();
     let old = follower.dir.path().join("store/0");
     follower.install_from(&leader);
@@ -509,12 +509,12 @@ async fn wait_for_compaction(member: &Member, revision: i64) {
 async fn a_pending_compaction_in_a_snapshot_is_resumed() {
     for kind in ENGINES {
         let leader = Member::new(kind);
-        leader.put(10);
+        leader.apply_puts(10);
         let revision = leader.compact();
         leader.machine.build_snapshot().unwrap();
 
         let follower = Member::new(kind);
-        follower.put(5);
+        follower.apply_puts(5);
         let earlier = follower.compact();
         let thread = compact_in_background(&follower);
         wait_for_compaction(&follower, earlier).await;
@@ -531,15 +531,15 @@ async fn a_pending_compaction_in_a_snapshot_is_resumed() {
 async fn a_compaction_that_the_snapshot_sender_already_finished_is_not_hashed() {
     for kind in ENGINES {
         let leader = Member::new(kind);
-        leader.put(10);
+        leader.apply_puts(10);
         let revision = leader.compact();
         let reader = leader.machine.keyspace().reader();
         while reader.collect_garbage_step_up_to(revision, 1000).unwrap() {}
-        leader.put(1);
+        leader.apply_puts(1);
         leader.machine.build_snapshot().unwrap();
 
         let follower = Member::new(kind);
-        follower.put(10);
+        follower.apply_puts(10);
         assert_eq!(follower.compact(), revision);
         follower.install_from(&leader);
         let thread = compact_in_background(&follower);
