@@ -6,7 +6,7 @@
 //! <data-dir>/member/damaged-<n>/    quarantined files             repair
 //! <data-dir>/member/store/          the engine's generations      engines
 //! <data-dir>/member/snapshot/       snapshots for followers       engines
-//! <data-dir>/member/marker-<time>   detects merged directories    marker
+//! <data-dir>/member/marker-<time>   detects mixed-in files        marker
 //! rows of the engine                applied index, member list    applied_position, members
 //! ```
 //!

@@ -201,7 +201,7 @@ fn new_member(
     mut member_list: MemberList,
     lease_ttl_min: i64,
 ) -> Result<NewMember, ImportError> {
-    // Treat committed membership changes that directly follow the applied index as applied. Every log starts with such
+    // Advance the applied index past the committed membership changes that follow it. Every log starts with such
     // entries, so even a member that was killed right after bootstrap gets an applied position.
     let commit_index = log.state.commit.unwrap_or_default();
     let is_committed_conf_change =

@@ -173,7 +173,7 @@ pub(super) fn finish(target: &ImportTarget<'_>) -> Result<(), ImportError> {
     let &ImportTarget { member_directory, wal_directory, .. } = target;
     move_etcd_files_aside(member_directory, wal_directory)?;
     placeholders::create(member_directory, wal_directory)?;
-    marker::renew(member_directory).map_err(io_error("mark", member_directory))?;
+    marker::renew(member_directory).map_err(io_error("write a marker in", member_directory))?;
     sync_directory(member_directory)?;
     remove(&member_directory.join(STAGING))?;
     sync_directory(member_directory)

@@ -15,7 +15,7 @@ use super::error::{ImportError, io_error};
 pub(crate) const SNAPSHOT_DIR: &str = "snap";
 pub(crate) const LOG_DIR: &str = "wal";
 pub(crate) const DATABASE: &str = "db";
-/// Where etcd's files are kept after an import.
+/// Where etcd's WAL is kept after an import.
 pub(crate) const BACKUP_LOG_DIR: &str = "etcd-wal";
 const BACKUP_SNAPSHOT_DIR: &str = "etcd-snap";
 /// Given any `*.wal` file, etcd assumes that a WAL exists and then fails to open it. MetaStore ignores dotfiles.

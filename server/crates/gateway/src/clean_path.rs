@@ -5,8 +5,8 @@
 use http::{Request, Uri};
 use percent_encoding::percent_decode_str;
 
-/// Removes empty segments, dot segments and percent-encoding from a request's path. A path that needs
-/// percent-encoding is left unchanged.
+/// Removes empty segments, dot segments and percent-encoding from a request's path. A path that is not valid
+/// without percent-encoding is left unchanged.
 pub fn clean_path<B>(request: &mut Request<B>) {
     let uri = request.uri();
     let Ok(path) = percent_decode_str(uri.path()).decode_utf8() else {

@@ -146,7 +146,7 @@ async function draw(view, key, oldText) {
       size(entry.bytes.length),
       entry.lease !== "0" && h("a", { href: "#/leases" }, leaseText(entry)),
     ]),
-    h("div.tools", h("nav", { "aria-label": "Parts" }, tab("value", "Value"), tab("history", "History")), tools),
+    h("div.tools", h("nav", { "aria-label": "Tabs" }, tab("value", "Value"), tab("history", "History")), tools),
     content,
   ]);
   if (activeTab === "edit") {
@@ -174,7 +174,7 @@ function renderDiff(before, after) {
     return h(
       "p.soft",
       isRedacted
-        ? "Only hidden data differs. Full YAML shows it."
+        ? "Only hidden data differs. The Full YAML format shows it."
         : bytesEqual(before.bytes, after.bytes)
           ? "The same value was written again."
           : "The two versions differ in a part that the web UI does not show.",
@@ -344,7 +344,7 @@ function editor({ signal }, key, entry, object) {
     field,
     h(
       "footer",
-      h("div.soft", { role: "status" }, `Saves only while the key is at revision ${number(base.revision)}.`),
+      h("div.soft", { role: "status" }, `Saving requires that the key is still at revision ${number(base.revision)}.`),
       h("a.button", { href: link({ key }), onclick: () => drafts.delete(key) }, "Cancel"),
       h("button.main", "Save"),
     ),

@@ -100,7 +100,7 @@ export async function show({ main, parameters: initial, signal, reportError }) {
         .toLowerCase()
         .split(/\s+/)
         .every((word) => (/^-./.test(word) ? !words.includes(word.slice(1)) : words.includes(word))));
-  // Strips the watched prefix from a key: the prefix that was submitted, not the text being typed.
+  // Strips the watched prefix from a key. Uses the submitted prefix, not the text being typed.
   const relativeKey = (key) => key.slice(prefixOf(prefix.defaultValue).length);
   function row(event) {
     const { type, key, at, before, after } = event;

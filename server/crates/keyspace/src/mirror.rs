@@ -368,7 +368,7 @@ impl Keyspace {
         }
     }
 
-    /// Resolves once the mirror has been stalled for as long as it takes a leaderless member to report `no leader`.
+    /// Resolves once the mirror has been stalled for the timeout after which a member reports `no leader`.
     pub fn wait_for_stall(&self) -> impl Future<Output = ()> + Send + use<> {
         let timeout = LEADERLESS_ELECTIONS_MAX * self.replication.election_timeout();
         let mut stall = self.state.mirror.stall_detector.watch();

@@ -14,7 +14,7 @@ pub struct QuotaUsage {
     /// Whether this member's disk is nearly full and no reserve file is left. The reserve file is a placeholder that
     /// the member deletes to free space.
     pub disk_is_low: AtomicBool,
-    /// Set if `disk_is_low` is set and the reachable voters with enough disk space do not form a quorum. This member
+    /// Whether `disk_is_low` is set, and too few reachable voters have enough disk space to form a quorum. This member
     /// then rejects puts.
     pub quorum_lacks_space: AtomicBool,
 }

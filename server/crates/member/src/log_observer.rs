@@ -24,7 +24,7 @@ impl Observer for LogObserver {
         METRICS.log_sync.observe(duration.as_secs_f64());
         WAL_FSYNC_LATENCIES.observe(duration.as_secs_f64());
         if duration > SLOW_SYNC_THRESHOLD {
-            // etcd's wording, which guides on slow disks refer to.
+            // etcd's wording, because troubleshooting guides quote it.
             tracing::warn!(
                 took = ?duration,
                 "expected-duration" = ?SLOW_SYNC_THRESHOLD,

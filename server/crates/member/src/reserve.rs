@@ -26,7 +26,7 @@ const AMPLE_FREE_BYTES: u64 = 4 << 30;
 /// How often the free space is checked.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// Returns the bytes that this process can still write, and the size of the reserve.
+/// Returns the bytes that this process can still write, and the intended size of the reserve.
 pub(crate) fn free_and_reserve_bytes(directory: &Path) -> io::Result<(u64, u64)> {
     let disk = statvfs(directory)?;
     let free = if rustix::process::geteuid().is_root() { disk.f_bfree } else { disk.f_bavail };

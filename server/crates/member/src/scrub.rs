@@ -28,7 +28,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// Interval between warnings while a repair is waiting for a leader.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-/// Free space needed to run a repair, and to keep the quarantined files after it, in multiples of the old store's size.
+/// Free space needed, in multiples of the old store's size: to run a repair, and to keep the quarantined files.
 const REPAIR_SPACE_FACTOR: u64 = 2;
 const KEEP_QUARANTINE_SPACE_FACTOR: u64 = 4;
 /// Bytes charged to the rate limit for each row on top of its size, to also bound the CPU time spent on small rows.

@@ -421,7 +421,7 @@ impl Mirror {
         self.abort(record.cutover_id).await.map(drop)
     }
 
-    /// Shorthand for [`Self::propose_step`].
+    /// Builds a cutover step and proposes it. Returns whether it took effect.
     pub(crate) async fn step(
         &self,
         step: Step,

@@ -46,7 +46,7 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) const NO_TIMEOUT: Duration = Duration::MAX;
 /// Timeout for asking a source member whether it is the leader.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long to wait for a watch to be cancelled as compacted. etcd checks every 100 ms.
+/// How long to wait for a watch on a compacted revision to be cancelled. etcd checks every 100 ms.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster being mirrored.
@@ -155,7 +155,7 @@ impl SourceCluster {
         self.cluster.endpoint_count()
     }
 
-    /// Makes later calls try this endpoint last. An empty name restores round robin.
+    /// Makes later calls try this endpoint last. An empty string restores round robin.
     pub fn deprioritize(&self, endpoint: &str) {
         self.cluster.deprioritize(endpoint);
     }

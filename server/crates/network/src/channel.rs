@@ -35,8 +35,7 @@ type ConnectResult = Result<Channel, ChannelError>;
 /// A lazily opened connection that reconnects after it is lost.
 ///
 /// The connection counts as open once the server's first frame arrives. A member that is stalled, or waiting for its
-/// peers at
-/// startup, accepts connections but sends nothing.
+/// peers at startup, accepts connections but sends nothing.
 pub struct Connection {
     open: Box<dyn Fn() -> BoxFuture<'static, ConnectResult> + Send + Sync>,
     /// The latest attempt: open, in progress or failed.

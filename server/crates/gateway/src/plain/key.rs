@@ -314,7 +314,7 @@ fn txn_revision(response: &TxnResponse) -> i64 {
 fn precondition_failed(revision: i64) -> Problem {
     Problem::new(
         StatusCode::PRECONDITION_FAILED,
-        "the precondition does not hold; ETag has the key's current revision",
+        "the precondition does not hold; the ETag header has the key's mod revision",
     )
     .with_header(header::ETAG, entity_tag(revision))
 }

@@ -98,8 +98,8 @@ impl LeaseManager {
         self.changed.notify_waiters();
     }
 
-    /// Makes this member the primary lessor for `term`. Every lease gets its full TTL again, plus `extend`, unless the lease
-    /// has already expired in this term.
+    /// Makes this member the primary lessor for `term`. Every lease gets its full TTL again, plus `extend`, unless
+    /// the lease has already expired in this term.
     pub fn promote(&self, term: Term, extend: Duration) {
         let mut state = self.state.lock();
         if state.term == term {

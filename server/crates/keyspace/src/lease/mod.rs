@@ -124,7 +124,7 @@ impl Keyspace {
         }
         // As in etcd, a missing leader is reported before a missing permission.
         self.replication.wait_for_leader(self.replication.request_timeout()).await?;
-        // The lease may be missing only because this member lags in applying entries. Wait, or the permission check
+        // This member may not have applied the lease's grant yet. Wait, or the permission check
         // would miss the lease's keys.
         if self.replication.is_leader() && self.reader().lease(id)?.is_none() {
             self.wait_for_apply().await?;
