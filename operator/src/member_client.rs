@@ -56,6 +56,13 @@ impl CallError {
     pub(crate) fn is(&self, expected: EtcdError) -> bool {
         matches!(self, Self::Rejected(text) if text.contains(expected.text()))
     }
+
+    /// Whether a login failed because the password is wrong, or because the user has none. As in etcd, the second
+    /// error has the code `Unknown`.
+    pub(crate) fn is_password_rejected(&self) -> bool {
+        self.is(EtcdError::AuthFailed)
+            || matches!(self, Self::UnknownOutcome(text) if text.contains("no password user"))
+    }
 }
 
 impl From<Status> for CallError {

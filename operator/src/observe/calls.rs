@@ -7,7 +7,6 @@ use k8s_openapi::api::core::v1::{ConfigMap, Pod};
 use metastore_operator_api::{MirrorStatus, names};
 use metastore_operator_core::{LoginState, MemberObservation, Probe, StorageState};
 use metastore_operator_resources::{CONFIG_FILE, Cluster};
-use metastore_proto::error_text::EtcdError;
 
 use super::secrets::Passwords;
 use crate::context::Context;
@@ -81,7 +80,7 @@ pub(crate) async fn log_in(
                     }
                     return (Some(true), if all_rejected { login } else { LoginState::Unknown });
                 }
-                Err(error) if error.is(EtcdError::AuthFailed) => {
+                Err(error) if error.is_password_rejected() => {
                     is_auth_enabled = Some(true);
                     // The other members would reject this password too.
                     continue 'attempts;

@@ -519,6 +519,10 @@ impl World {
             let text = "etcdserver: authentication is not enabled";
             return Err((Code::FailedPrecondition, text));
         }
+        if self.state.auth.users.get(&request.name).is_some_and(String::is_empty) {
+            let text = "auth: authentication failed, password was given for no password user";
+            return Err((Code::Unknown, text));
+        }
         if self.state.auth.users.get(&request.name) != Some(&request.password) {
             let text = "etcdserver: authentication failed, invalid user ID or password";
             return Err((Code::InvalidArgument, text));

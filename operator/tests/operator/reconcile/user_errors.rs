@@ -89,6 +89,15 @@ async fn transient_login_failure_resets_no_password() {
     }
 }
 
+#[tokio::test]
+async fn lockout_is_reported_if_root_has_no_password() {
+    let harness = cluster_with_auth().await;
+    harness.world().state.auth.users.remove(names::OPERATOR_USER);
+    harness.world().state.auth.users.insert("root".to_owned(), String::new());
+    harness.pass().await;
+    harness.assert_status_contains("PasswordRejected");
+}
+
 /// Whether the passwords of root and of the operator's user match their Secrets, and no member still runs with the Pod
 /// template that resets the root password.
 fn passwords_match_secrets(world: &World) -> bool {
