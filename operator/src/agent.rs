@@ -67,8 +67,8 @@ impl AgentSettings {
             return Ok(None);
         };
         let key = std::fs::read_to_string(file);
-        let missing = "the store's encryption Secret has no age.key";
-        Ok(Some(key.context(missing)?))
+        let message = "the store's encryption Secret has no age.key";
+        Ok(Some(key.context(message)?))
     }
 }
 
@@ -395,8 +395,8 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     let report = download(&source, &file).await?;
     // Verify an automatically selected backup, because its manifest does not say whether it passed verification.
     if settings.latest_or_empty {
-        let verified = restore_and_compare(settings, &file, &report).await;
-        verified.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
+        let result = restore_and_compare(settings, &file, &report).await;
+        result.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
     let bump = settings.bump_revision.max(settings.min_revision - report.revision);

@@ -91,7 +91,7 @@ impl Applier<'_> {
             Action::SetRootPassword => self.set_root_password().await,
             Action::ResetRootPassword { name } => self.reset_root_password(name).await,
             Action::DisableAuth => Ok(self.leader()?.disable_auth().await?),
-            Action::Task { name, step } => return self.task(name, step).await,
+            Action::Task { name, step } => return self.run_task_step(name, step).await,
             Action::VerifyHistory => self.verify_history().await,
             Action::SetFinalizer { present } => self.set_finalizer(*present).await,
             Action::DeleteData => self.delete_data().await,
@@ -341,9 +341,9 @@ impl Applier<'_> {
         let operator_password = self.observed.passwords.operator.as_deref();
         let operator_password = operator_password
             .ok_or_else(|| anyhow!("there is no password for the operator's user"))?;
-        let root = self.desired_root_password()?;
-        self.leader()?.enable_auth(root, operator_password).await?;
-        self.record_root_password(root).await
+        let root_password = self.desired_root_password()?;
+        self.leader()?.enable_auth(root_password, operator_password).await?;
+        self.record_root_password(root_password).await
     }
 
     async fn set_root_password(&self) -> anyhow::Result<()> {

@@ -176,13 +176,13 @@ pub async fn reconcile_backup_once(
     let status = persisted.or_else(recreated).unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
-    let awaited = awaited_job(&status, is_expired);
-    let cluster = match awaited {
+    let awaited_purpose = awaited_job(&status, is_expired);
+    let cluster = match awaited_purpose {
         Some(_) => clusters.get_opt(&backup.spec.cluster_ref.name).await?,
         None => None,
     };
     let uid = uid_of(backup);
-    let job = match awaited {
+    let job = match awaited_purpose {
         Some(purpose) => {
             let job = job_name(&name, purpose);
             job_state(&context.client, &namespace, &job, &uid, purpose).await?
@@ -271,7 +271,7 @@ pub async fn reconcile_backup_once(
         write_status(&api, &observed.name, &decision.status).await?;
     }
     let is_finished = matches!(observed.job, JobState::Succeeded(_) | JobState::Failed(_));
-    if let Some(purpose) = awaited.filter(|_| is_finished) {
+    if let Some(purpose) = awaited_purpose.filter(|_| is_finished) {
         let job = job_name(&observed.name, purpose);
         delete_lingering_job(&context.client, &observed.namespace, &job).await?;
     }
@@ -333,7 +333,7 @@ pub async fn reconcile_schedule_once(
     let namespace = schedule.namespace().unwrap_or_default();
     let backups: Api<MetaStoreBackup> = context.api(&namespace);
     let selector = ListParams::default().labels(&format!("{}={name}", names::SCHEDULE_LABEL));
-    let scheduled = backups.list(&selector).await?.items;
+    let schedule_backups = backups.list(&selector).await?.items;
     let tasks: Api<MetaStoreTask> = context.api(&namespace);
     let tasks = tasks.list(&ListParams::default()).await?;
     let restores = tasks.iter().filter(|task| !is_finished(task));
@@ -352,7 +352,7 @@ pub async fn reconcile_schedule_once(
         created_at: schedule.creation_timestamp().map(|time| time.0),
         run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
         status: schedule.status.clone().unwrap_or_default(),
-        backups: scheduled.iter().map(scheduled_backup).collect(),
+        backups: schedule_backups.iter().map(scheduled_backup).collect(),
         name,
     };
     let decision = decide_schedule(&schedule.spec, &observed, Timestamp::now());

@@ -67,13 +67,13 @@ impl LeafCertificate {
         now: Timestamp,
         renewal_horizon: Timestamp,
     ) -> bool {
-        let Some((secret, issued)) =
+        let Some((secret, cert)) =
             secret.and_then(|secret| Some((secret, IssuedCertificate::read(secret)?)))
         else {
             return true;
         };
-        let has_san = |name: &String| issued.names.contains(&normalize_name(name));
-        let is_valid = issued.not_before <= now && issued.not_after >= renewal_horizon;
+        let has_san = |name: &String| cert.names.contains(&normalize_name(name));
+        let is_valid = cert.not_before <= now && cert.not_after >= renewal_horizon;
         let needs_renewal = !is_valid || !self.dns_names.iter().all(has_san);
         match ca {
             Some(ca) => !ca.is_leaf_current(secret) || (needs_renewal && ca.has_signing_key()),
@@ -134,11 +134,11 @@ pub(crate) async fn observe(
     let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
     let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
     let leaves = leaves(cluster);
-    let mut cas = BTreeMap::new();
+    let mut authorities = BTreeMap::new();
     for name in ca_secret_names(&leaves) {
         let secret = api.get_opt(name).await?;
         let ca = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
-        cas.extend(ca.map(|ca| (name, ca)));
+        authorities.extend(ca.map(|ca| (name, ca)));
     }
     for leaf in &leaves {
         observed.is_enabled = true;
@@ -150,15 +150,15 @@ pub(crate) async fn observe(
                 observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
                 continue;
             }
-            let ca = cas.get(ca);
+            let ca = authorities.get(ca);
             if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
             }
         }
-        let issued = secret.as_ref().and_then(IssuedCertificate::read);
+        let cert = secret.as_ref().and_then(IssuedCertificate::read);
         // Require at least one SAN rather than specific names: user-provided certificates may use their own naming
         // scheme for members.
-        match issued.filter(|issued| leaf.dns_names.is_empty() || !issued.names.is_empty()) {
+        match cert.filter(|cert| leaf.dns_names.is_empty() || !cert.names.is_empty()) {
             Some(IssuedCertificate { not_after, .. }) => {
                 observed.next_expiry =
                     Some(observed.next_expiry.map_or(not_after, |next| next.min(not_after)));
@@ -178,8 +178,8 @@ pub(crate) async fn observe(
     }
     // Advance a CA rotation only after all certificates have caught up with the previous step.
     if observed.due.is_empty() {
-        cas.retain(|_, ca| ca.next_step(cluster, now).is_some());
-        observed.due.extend(cas.into_keys().cloned());
+        authorities.retain(|_, ca| ca.next_step(cluster, now).is_some());
+        observed.due.extend(authorities.into_keys().cloned());
     }
     Ok(observed)
 }
@@ -305,12 +305,12 @@ async fn reconcile_ca(
             continue;
         }
         let existing = api.get_opt(&leaf.secret).await?;
-        let reusable = existing.as_ref().filter(|_| !ca.has_signing_key());
-        let reusable = reusable.and_then(|existing| {
+        let existing_key_pair = existing.as_ref().filter(|_| !ca.has_signing_key());
+        let existing_key_pair = existing_key_pair.and_then(|existing| {
             Some((secret_string(existing, "tls.crt")?, secret_string(existing, "tls.key")?))
         });
-        let (certificate, key) = match reusable {
-            Some(reusable) => reusable,
+        let (certificate, key) = match existing_key_pair {
+            Some(existing_key_pair) => existing_key_pair,
             None => sign(leaf, &issuer, duration)?,
         };
         let mut secret = secret_object(

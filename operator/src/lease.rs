@@ -47,10 +47,10 @@ impl Leadership {
 /// Acquires the Lease and keeps renewing it. Never returns.
 pub(crate) async fn run_leader_election(api: Api<Lease>, identity: String, leadership: Leadership) {
     // The Lease's resource version and when we first saw it. Expiry uses the local clock, to tolerate clock skew.
-    let mut observed: Option<(String, Instant)> = None;
+    let mut last_observed: Option<(String, Instant)> = None;
     loop {
         let sent_at = Instant::now();
-        match try_acquire_or_renew(&api, &identity, &mut observed).await {
+        match try_acquire_or_renew(&api, &identity, &mut last_observed).await {
             Ok(true) => {
                 if leadership.renewed_at.lock().replace(sent_at).is_none() {
                     tracing::info!(identity, "this operator is the leader");
@@ -84,7 +84,7 @@ pub(crate) async fn release(api: &Api<Lease>, identity: &str) -> kube::Result<()
 async fn try_acquire_or_renew(
     api: &Api<Lease>,
     identity: &str,
-    observed: &mut Option<(String, Instant)>,
+    last_observed: &mut Option<(String, Instant)>,
 ) -> kube::Result<bool> {
     let now = MicroTime(Timestamp::now());
     let spec = |transitions: i32| LeaseSpec {
@@ -111,14 +111,14 @@ async fn try_acquire_or_renew(
         lease.spec = Some(renewed);
     } else {
         let version = lease.metadata.resource_version.clone().unwrap_or_default();
-        let since = match observed {
-            Some((last_version, since)) if *last_version == version => *since,
+        let unchanged_since = match last_observed {
+            Some((last_version, unchanged_since)) if *last_version == version => *unchanged_since,
             _ => {
-                *observed = Some((version, Instant::now()));
+                *last_observed = Some((version, Instant::now()));
                 Instant::now()
             }
         };
-        if !holder.is_empty() && since.elapsed() < LEASE_DURATION {
+        if !holder.is_empty() && unchanged_since.elapsed() < LEASE_DURATION {
             return Ok(false);
         }
         lease.spec = Some(spec(transitions + 1));

@@ -38,7 +38,7 @@ impl LongCalls {
             new
         });
         match tokio::time::timeout(POLL_TIMEOUT, in_flight.join_next()).await {
-            Ok(joined) => joined.map(|joined| joined.unwrap_or_else(|error| Err(error.into()))),
+            Ok(result) => result.map(|result| result.unwrap_or_else(|error| Err(error.into()))),
             Err(_) => {
                 self.0.lock().insert(name, (in_flight, Instant::now()));
                 None

@@ -90,8 +90,8 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let mut controllers: Vec<BoxFuture<'static, ()>> = Vec::new();
     if settings.namespaces.is_empty() {
         // Only a cluster-wide operator has the ClusterRole needed to read nodes.
-        let (shared, client) = (context.clone(), watch_client.clone());
-        tokio::spawn(async move { shared.nodes.watch(client).await });
+        let (watch_context, client) = (context.clone(), watch_client.clone());
+        tokio::spawn(async move { watch_context.nodes.watch(client).await });
         controllers.extend(controllers_for(&context, &watch_client, None));
     }
     for namespace in &settings.namespaces {
@@ -394,8 +394,8 @@ pub async fn plan(
         let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
         let patch = Patch::Merge(serde_json::Map::from_iter([("spec".to_owned(), change)]));
         // In a dry run, the API server validates the change and fills in the defaults.
-        let strict = PatchParams::default().dry_run().validation_strict();
-        object = api.patch(name, &strict, &patch).await.map_err(|error| {
+        let dry_run_params = PatchParams::default().dry_run().validation_strict();
+        object = api.patch(name, &dry_run_params, &patch).await.map_err(|error| {
             // The error for an unknown field starts by quoting the whole object. Strip that.
             let text = error_text(&error);
             anyhow!("{}", text.rsplit("strict decoding error: ").next().unwrap_or(&text))
@@ -412,8 +412,8 @@ pub async fn plan(
     // Applying the shared objects is the first step of most spec changes, so also show the action that follows it.
     if decision.action == Action::ApplySharedObjects {
         observed.observation.stale_objects.clear();
-        let later = decide(&effective.spec, &observed.observation, now);
-        println!("Then: {} ({}).", later.action, later.why);
+        let next_decision = decide(&effective.spec, &observed.observation, now);
+        println!("Then: {} ({}).", next_decision.action, next_decision.why);
     }
     println!(
         "The cluster is {:?}, with {} members ready.\n",

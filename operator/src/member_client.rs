@@ -177,12 +177,12 @@ impl MemberClient {
     }
 
     fn request<T>(&self, message: T, timeout: Duration) -> Request<T> {
-        let mut request = self.authenticated(message);
+        let mut request = self.request_with_token(message);
         request.set_timeout(timeout);
         request
     }
 
-    fn authenticated<T>(&self, message: T) -> Request<T> {
+    fn request_with_token<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(token) =
             self.token.as_deref().and_then(|token| MetadataValue::try_from(token).ok())
@@ -382,7 +382,7 @@ impl MemberClient {
     pub(crate) async fn snapshot(
         &self,
     ) -> Result<tonic::Streaming<pb::SnapshotResponse>, CallError> {
-        let request = self.authenticated(pb::SnapshotRequest {});
+        let request = self.request_with_token(pb::SnapshotRequest {});
         let mut client = self.maintenance().max_decoding_message_size(usize::MAX);
         Ok(client.snapshot(request).await?.into_inner())
     }

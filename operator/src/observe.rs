@@ -74,7 +74,7 @@ impl Children {
         // List StatefulSets before fetching the member list, so that a new member is not mistaken for a removed one.
         let sets = sets.list(&selector).await?.items;
         let name = names::identity(cluster);
-        let (pods, claims, all_maps, identity) = tokio::try_join!(
+        let (pods, claims, config_maps, identity) = tokio::try_join!(
             pods.list(&selector),
             claims.list(&selector),
             maps.list(&selector),
@@ -89,7 +89,7 @@ impl Children {
             sets,
             pods: by_name(pods),
             claims: by_name(claims),
-            maps: by_name(all_maps),
+            maps: by_name(config_maps),
             identity: identity.as_ref().map(identity::read).transpose()?.map(normalize_good_spec),
         })
     }
@@ -102,10 +102,10 @@ impl Children {
             !volumes::is_retired(object)
                 && (has_stateful_set || object.metadata.deletion_timestamp.is_none())
         };
-        let tags = self.pods.values().filter_map(|object| members::pod(object).image_tag);
+        let tags = self.pods.values().filter_map(|object| members::observe_pod(object).image_tag);
         SpecContext {
             identity: self.identity.clone(),
-            claims: self.claims.values().filter(is_used).map(volumes::claim).collect(),
+            claims: self.claims.values().filter(is_used).map(volumes::observe_claim).collect(),
             image_tags: tags.collect(),
         }
     }
@@ -125,9 +125,9 @@ pub(crate) async fn observe(
     now: Timestamp,
 ) -> kube::Result<ClusterView> {
     let client = &context.client;
-    let Children { sets, pods, claims, maps: all_maps, identity, unlabelled_members } = children;
+    let Children { sets, pods, claims, maps: config_maps, identity, unlabelled_members } = children;
     let mut members: Vec<_> =
-        sets.iter().map(|set| members::member(cluster, set, pods, claims, all_maps)).collect();
+        sets.iter().map(|set| members::member(cluster, set, pods, claims, config_maps)).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
     members::add_waiting_reasons(client, children, &mut members).await;
     let nodes = context.nodes.observe();
@@ -146,13 +146,13 @@ pub(crate) async fn observe(
     let (serialized_template, desired_template_hash) = template.clone().unwrap_or_default();
     for member in &mut members {
         member.has_config_drift =
-            members::has_config_drift(cluster, member, all_maps, &desired_template_hash);
+            members::has_config_drift(cluster, member, config_maps, &desired_template_hash);
     }
 
     let tls = certificates::client_files(client, cluster).await?;
     let certificates = certificates::observe(client, cluster, now).await?;
     let mut clients =
-        calls::member_clients(context, cluster, &members, pods, all_maps, tls.as_ref());
+        calls::member_clients(context, cluster, &members, pods, config_maps, tls.as_ref());
     let passwords = Passwords::read(context, cluster).await?;
     let (is_auth_enabled, login) = calls::log_in(cluster, &passwords, &mut clients).await;
     calls::probe(&mut members, &clients).await;

@@ -118,11 +118,11 @@ pub async fn reconcile_once(
         );
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
-    let is_admitted = {
+    let is_within_rollout_limit = {
         let mut rollouts = context.rollouts.lock();
         rollouts.admit(&key, &observed.observation, &decision.action)
     };
-    if !is_admitted {
+    if !is_within_rollout_limit {
         // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is reached. The next
         // reconciliation reports the delay in this cluster's status.
         return Ok(Requeue::requeue(STANDBY_INTERVAL));

@@ -48,10 +48,10 @@ async fn main() -> Result<(), Error> {
     let response = client.get(colour.as_str(), None).await?;
     let revision = response.header().expect("missing header").revision();
     client.compact(revision, None).await?;
-    let Some(compacted) = watch_from(&mut client, too_old).await? else {
+    let Some(compact_revision) = watch_from(&mut client, too_old).await? else {
         panic!("revision {too_old} should have been compacted");
     };
-    println!("compacted up to {compacted}");
+    println!("compacted up to {compact_revision}");
     let options = GetOptions::new().with_prefix();
     let list = client.get(PREFIX, Some(options)).await?;
     for pair in list.kvs() {

@@ -36,11 +36,11 @@ pub(super) async fn export(
 pub(super) async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
     let live = connect(settings).await?.hash_kv(0).await?;
     let file = settings.scratch_directory.join("snapshot.db");
-    let at = format!("--at={}", live.revision);
-    let compaction = format!("--compact-revision={}", live.compact_revision.max(0));
+    let at_flag = format!("--at={}", live.revision);
+    let compact_revision_flag = format!("--compact-revision={}", live.compact_revision.max(0));
     let started = Instant::now();
     let mut report = loop {
-        match export(settings, &[&at, &compaction], &file).await {
+        match export(settings, &[&at_flag, &compact_revision_flag], &file).await {
             Err(_) if started.elapsed() < UPLOAD_TIMEOUT => {
                 tokio::time::sleep(UPLOAD_RETRY_DELAY).await
             }

@@ -44,7 +44,7 @@ async fn compare_hashes(clients: BTreeMap<String, MemberClient>, revision: i64) 
 }
 
 impl Applier<'_> {
-    pub(crate) async fn task(&self, name: &str, step: &TaskStep) -> anyhow::Result<bool> {
+    pub(crate) async fn run_task_step(&self, name: &str, step: &TaskStep) -> anyhow::Result<bool> {
         let api = self.api::<MetaStoreTask>();
         let task = api.get(name).await?;
         // Mark the task as started before its first step takes effect.
@@ -61,9 +61,9 @@ impl Applier<'_> {
         match step {
             TaskStep::Defragment(member) => {
                 // The operator may have been killed after defragmenting the member but before updating the task.
-                let since = task.status.as_ref().and_then(|status| status.started_at.as_ref());
+                let start = task.status.as_ref().and_then(|status| status.started_at.as_ref());
                 let done_at = self.member(member).and_then(|observed| observed.defragmented_at);
-                let is_done = done_at.is_some_and(|at| since.is_some_and(|since| at >= since.0));
+                let is_done = done_at.is_some_and(|at| start.is_some_and(|start| at >= start.0));
                 if !is_done && !self.defragment(member).await? {
                     return Ok(false);
                 }

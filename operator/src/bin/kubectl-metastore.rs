@@ -405,7 +405,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn task(cluster: &str) -> TaskSpec {
+fn base_task_spec(cluster: &str) -> TaskSpec {
     TaskSpec {
         cluster_ref: LocalReference { name: cluster.to_owned() },
         ttl_seconds_after_finished: 86400,
@@ -599,7 +599,7 @@ impl Plugin {
     /// Runs an undo task and prints its report.
     async fn run_undo(&self, cluster: &str, undo: &UndoTask) -> anyhow::Result<UndoStatus> {
         let verb = if undo.dry_run { "plan" } else { "undo" };
-        let spec = TaskSpec { undo: Some(undo.clone()), ..task(cluster) };
+        let spec = TaskSpec { undo: Some(undo.clone()), ..base_task_spec(cluster) };
         let status = self.wait_for_task(&self.create_task(verb, spec).await?).await?;
         if let Some(report) = &status.undo {
             println!("{}", report.text.trim_end());
@@ -706,9 +706,9 @@ impl Plugin {
             );
         }
         let object = MetaStoreCluster::new(to, spec.restored_from(backup));
-        let created = self.clusters().create(&PostParams::default(), &object).await?;
+        let cluster = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");
-        if wait { self.wait_for_rollout(&created).await } else { Ok(()) }
+        if wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
     }
 
     /// Annotates the Pod template, like `kubectl rollout restart`, so that all the usual rollout rules apply.
@@ -720,9 +720,9 @@ impl Plugin {
         // Use our own field manager, so that GitOps tools do not remove the annotation.
         let parameters =
             PatchParams { field_manager: Some(FIELD_MANAGER.to_owned()), ..PatchParams::default() };
-        let changed = self.clusters().patch(name, &parameters, &Patch::Merge(&change)).await?;
+        let cluster = self.clusters().patch(name, &parameters, &Patch::Merge(&change)).await?;
         println!("metastorecluster/{name} restarted");
-        if wait { self.wait_for_rollout(&changed).await } else { Ok(()) }
+        if wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
     }
 
     /// Waits until all members are ready with this generation of the spec, printing each step.
@@ -767,7 +767,7 @@ impl Plugin {
         let status = cluster.status.unwrap_or_default();
         let id = status.cluster_id.unwrap_or_default();
         let accept_data_loss = match accept_data_loss {
-            Some(given) => given,
+            Some(confirmed_id) => confirmed_id,
             None => {
                 let backup_status = backup_object.status.unwrap_or_default();
                 eprintln!(
@@ -793,7 +793,7 @@ impl Plugin {
                 source: None,
                 safety_backup,
             }),
-            ..task(&name)
+            ..base_task_spec(&name)
         };
         let task = self.create_task("restore", spec).await?;
         let mut last_step = String::new();
@@ -824,7 +824,7 @@ impl Plugin {
         options: TaskOptions,
         set_operation: impl FnOnce(&mut TaskSpec),
     ) -> anyhow::Result<()> {
-        let mut spec = task(&options.cluster);
+        let mut spec = base_task_spec(&options.cluster);
         set_operation(&mut spec);
         let name = self.create_task(verb, spec).await?;
         if !options.wait {

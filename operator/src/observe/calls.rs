@@ -17,7 +17,7 @@ pub(crate) fn member_clients(
     cluster: &Cluster<'_>,
     members: &[MemberObservation],
     pods: &BTreeMap<String, Pod>,
-    maps: &BTreeMap<String, ConfigMap>,
+    config_maps: &BTreeMap<String, ConfigMap>,
     tls: Option<&TlsFiles>,
 ) -> BTreeMap<String, MemberClient> {
     members
@@ -29,7 +29,7 @@ pub(crate) fn member_clients(
             // Use the URL scheme from the member's own config, which may lag behind the spec. Prefer TLS if the member
             // serves both TLS and plaintext.
             let is_encrypted =
-                serves_tls(&member.name, maps).unwrap_or(cluster.client_scheme() == "https");
+                serves_tls(&member.name, config_maps).unwrap_or(cluster.client_scheme() == "https");
             let (scheme, tls) = if is_encrypted { ("https", tls) } else { ("http", None) };
             let url = format!("{scheme}://{address}:{}", context.client_port);
             let client = MemberClient::new(&url, &cluster.host(&member.name), tls).ok()?;
@@ -39,8 +39,8 @@ pub(crate) fn member_clients(
 }
 
 /// Whether a member's config enables client TLS. `None` if it has no config.
-pub(crate) fn serves_tls(member: &str, maps: &BTreeMap<String, ConfigMap>) -> Option<bool> {
-    let file = maps.get(member)?.data.as_ref()?.get(CONFIG_FILE)?;
+pub(crate) fn serves_tls(member: &str, config_maps: &BTreeMap<String, ConfigMap>) -> Option<bool> {
+    let file = config_maps.get(member)?.data.as_ref()?.get(CONFIG_FILE)?;
     Some(file.contains("listen-client-urls: \"https"))
 }
 

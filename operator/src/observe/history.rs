@@ -96,8 +96,8 @@ fn status_address(pod: &Pod) -> Option<SocketAddr> {
 async fn missing_pod_reason(client: &Client, cluster: &Cluster<'_>) -> kube::Result<String> {
     let name = names::history(cluster.name);
     let api: Api<Deployment> = Api::namespaced(client.clone(), cluster.namespace);
-    let conditions = api.get_opt(&name).await?.and_then(|found| found.status?.conditions);
-    let failure = conditions.into_iter().flatten().find(|found| found.type_ == "ReplicaFailure");
+    let conditions = api.get_opt(&name).await?.and_then(|deployment| deployment.status?.conditions);
+    let failure = conditions.into_iter().flatten().find(|c| c.type_ == "ReplicaFailure");
     let cause = failure.and_then(|failure| failure.message);
     Ok(cause.unwrap_or_else(|| format!("the Deployment {name} has no Pod")))
 }

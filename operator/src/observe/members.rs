@@ -17,7 +17,7 @@ use metastore_operator_resources::{
 
 use super::Children;
 use super::calls::serves_tls;
-use super::volumes::claim;
+use super::volumes::observe_claim;
 use crate::waiting::{detailed_waiting_reason, last_warning, waiting_reason};
 
 /// Annotation on a StatefulSet: when its member was last defragmented.
@@ -28,14 +28,14 @@ pub(crate) fn member(
     set: &StatefulSet,
     pods: &BTreeMap<String, Pod>,
     claims: &BTreeMap<String, PersistentVolumeClaim>,
-    maps: &BTreeMap<String, ConfigMap>,
+    config_maps: &BTreeMap<String, ConfigMap>,
 ) -> MemberObservation {
     let name = set.name_any();
     let annotation = |key: &str| set.annotations().get(key).cloned();
     let phase = annotation(names::PHASE_ANNOTATION)
         .map_or(MemberPhase::Running, |text| MemberPhase::parse(&text));
     let initial_cluster_for_new_member = match phase {
-        MemberPhase::Joining => maps
+        MemberPhase::Joining => config_maps
             .get(&name)
             .and_then(|map| map.data.as_ref()?.get(CONFIG_FILE))
             .map(|file| initial_cluster_for_new_member(file))
@@ -55,12 +55,12 @@ pub(crate) fn member(
                 && !set.owner_references().iter().any(|owner| owner.uid == cluster.uid)),
         initial_cluster_for_new_member,
         has_config_drift: false,
-        lacks_tls: serves_tls(&name, maps) == Some(false),
+        lacks_tls: serves_tls(&name, config_maps) == Some(false),
         pod_error: None,
         template_applied_at: template_applied_at(set),
         defragmented_at: annotation(DEFRAGMENTED_ANNOTATION).and_then(|time| time.parse().ok()),
-        pod: pods.get(&names::pod(&name)).map(pod),
-        claim: claims.get(&names::claim(&name)).map(claim),
+        pod: pods.get(&names::pod(&name)).map(observe_pod),
+        claim: claims.get(&names::claim(&name)).map(observe_claim),
         probe: Probe::Skipped,
         storage: StorageState::Unknown,
         name,
@@ -71,10 +71,10 @@ pub(crate) fn member(
 pub(crate) fn has_config_drift(
     cluster: &Cluster<'_>,
     member: &MemberObservation,
-    maps: &BTreeMap<String, ConfigMap>,
+    config_maps: &BTreeMap<String, ConfigMap>,
     desired_template_hash: &str,
 ) -> bool {
-    let map = maps.get(&member.name);
+    let map = config_maps.get(&member.name);
     let Some(current) = map.and_then(|map| map.data.as_ref()?.get(CONFIG_FILE)) else {
         return true;
     };
@@ -89,11 +89,11 @@ pub(crate) fn has_config_drift(
 /// patches, which do not change this time.
 fn template_applied_at(set: &StatefulSet) -> Option<Timestamp> {
     let mut entries = set.metadata.managed_fields.iter().flatten();
-    let applied = entries.find(|entry| {
+    let apply_entry = entries.find(|entry| {
         entry.manager.as_deref() == Some(names::FIELD_MANAGER)
             && entry.operation.as_deref() == Some("Apply")
     });
-    Some(applied?.time.as_ref()?.0)
+    Some(apply_entry?.time.as_ref()?.0)
 }
 
 /// Records why members are pending, using warning Events when the Pod is missing or its status gives no cause.
@@ -121,7 +121,7 @@ pub(crate) async fn add_waiting_reasons(
     }
 }
 
-pub(crate) fn pod(pod: &Pod) -> PodObservation {
+pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
     let status = pod.status.as_ref();
     let is_ready = status.and_then(|status| status.conditions.as_ref()).is_some_and(|conditions| {
         conditions.iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
@@ -178,12 +178,12 @@ fn node_unresponsive_since(pod: &Pod) -> Option<Timestamp> {
     if status.is_some_and(|status| status.start_time.is_some()) {
         return None;
     }
-    let scheduled = status
+    let scheduled_at = status
         .into_iter()
         .flat_map(|status| status.conditions.iter().flatten())
         .find(|condition| condition.type_ == "PodScheduled" && condition.status == "True")
         .and_then(|condition| condition.last_transition_time.clone());
-    scheduled.or_else(|| pod.creation_timestamp()).map(|time| time.0)
+    scheduled_at.or_else(|| pod.creation_timestamp()).map(|time| time.0)
 }
 
 /// Returns an image's tag, or `None` if the image is pinned by digest. A colon before the last slash belongs to a port.

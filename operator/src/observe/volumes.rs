@@ -17,7 +17,7 @@ pub(crate) fn is_retired(claim: &PersistentVolumeClaim) -> bool {
     claim.labels().contains_key(RETIRED_LABEL)
 }
 
-pub(crate) fn claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
+pub(crate) fn observe_claim(claim: &PersistentVolumeClaim) -> ClaimObservation {
     let requested = claim
         .spec
         .as_ref()

@@ -215,7 +215,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
     let required: Vec<_> = schema["required"].as_array().into_iter().flatten().collect();
     for (name, field) in schema["properties"].as_object().into_iter().flatten() {
         let path = format!("{prefix}{name}");
-        let (kind, inner) = type_of(field);
+        let (type_name, inner) = type_of(field);
         let default = match &field["default"] {
             Value::Null if required.contains(&&Value::String(name.clone())) => {
                 "*required*".to_owned()
@@ -224,7 +224,7 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
             value => format!("`{value}`"),
         };
         let description = str_at(field, "description").replace('\n', " ").replace('|', "\\|");
-        page.push_str(&format!("| `{path}` | {kind} | {default} | {description} |\n"));
+        page.push_str(&format!("| `{path}` | {type_name} | {default} | {description} |\n"));
         // Built-in types are documented by Kubernetes.
         let is_builtin =
             ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());
@@ -244,8 +244,8 @@ fn type_of(field: &Value) -> (String, Option<&Value>) {
     }
     match str_at(field, "type") {
         "array" => {
-            let (kind, inner) = type_of(&field["items"]);
-            (format!("list of {kind}"), inner)
+            let (type_name, inner) = type_of(&field["items"]);
+            (format!("list of {type_name}"), inner)
         }
         "object" if field["additionalProperties"].is_object() => {
             ("map of strings".to_owned(), None)

@@ -49,15 +49,15 @@ const USER: &str = "MetaStoreUser";
 
 fn cases() -> Vec<Case> {
     let operator_ca = json!({"operatorCA": {}});
-    let claim = json!({"pvc": {"claimName": "backups"}});
+    let pvc_store = json!({"pvc": {"claimName": "backups"}});
     let bucket = json!({"s3": {"bucket": "backups"}});
-    let both = json!({"pvc": {"claimName": "backups"}, "s3": {"bucket": "backups"}});
+    let two_stores = json!({"pvc": {"claimName": "backups"}, "s3": {"bucket": "backups"}});
     let a = json!({"name": "a"});
     let b = json!({"name": "b"});
     let restore = json!({"backupRef": {"name": "b"}});
-    let source = json!({"store": claim, "artifact": "x"});
+    let source = json!({"store": pvc_store, "artifact": "x"});
     let nightly = |cluster: &Value, store: &Value| json!({"clusterRef": cluster, "schedule": "0 3 * * *", "store": store});
-    let named = |mut spec: Value, length: usize| {
+    let with_name_length = |mut spec: Value, length: usize| {
         spec[NAME] = json!("a".repeat(length));
         spec
     };
@@ -65,9 +65,9 @@ fn cases() -> Vec<Case> {
     let history = |field: &str, value: &str| json!({"history": {"store": bucket, field: value}});
     let bootstrap_from = |source: Value| json!({"bootstrap": {"restore": {"source": source}}});
     let restore_from = |source: Value| json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}});
-    let point_in_time = || json!({"store": claim, "history": "n/c", "at": "7"});
-    let store_only = || json!({"store": claim});
-    let artifact_at = || json!({"store": claim, "artifact": "x", "at": "7"});
+    let point_in_time = || json!({"store": pvc_store, "history": "n/c", "at": "7"});
+    let store_only = || json!({"store": pvc_store});
+    let artifact_at = || json!({"store": pvc_store, "artifact": "x", "at": "7"});
     vec![
         rule_case(
             CLUSTER,
@@ -108,20 +108,20 @@ fn cases() -> Vec<Case> {
         rule_case(
             CLUSTER,
             "the name must not be longer than 46",
-            named(json!({}), 46),
-            named(json!({}), 47),
+            with_name_length(json!({}), 46),
+            with_name_length(json!({}), 47),
         ),
         rule_case(
             BACKUP,
             "the name must not be longer than 56",
-            named(json!({"clusterRef": a, "store": claim}), 56),
-            named(json!({"clusterRef": a, "store": claim}), 57),
+            with_name_length(json!({"clusterRef": a, "store": pvc_store}), 56),
+            with_name_length(json!({"clusterRef": a, "store": pvc_store}), 57),
         ),
         rule_case(
             SCHEDULE,
             "the name must not be longer than 41",
-            named(nightly(&a, &claim), 41),
-            named(nightly(&a, &claim), 42),
+            with_name_length(nightly(&a, &pvc_store), 41),
+            with_name_length(nightly(&a, &pvc_store), 42),
         ),
         rule_case(
             CLUSTER,
@@ -132,7 +132,7 @@ fn cases() -> Vec<Case> {
         transition_case(
             CLUSTER,
             "bootstrap is immutable",
-            json!({"bootstrap": {"restore": {"latestOrEmpty": {"store": claim}}}}),
+            json!({"bootstrap": {"restore": {"latestOrEmpty": {"store": pvc_store}}}}),
             json!({"bootstrap": {"new": {}}, "replicas": 5}),
             json!({"bootstrap": {"restore": restore}}),
         ),
@@ -239,8 +239,8 @@ fn cases() -> Vec<Case> {
         transition_case(
             BACKUP,
             "a backup is an immutable record",
-            json!({"clusterRef": a, "store": claim}),
-            json!({"clusterRef": a, "store": claim}),
+            json!({"clusterRef": a, "store": pvc_store}),
+            json!({"clusterRef": a, "store": pvc_store}),
             json!({"clusterRef": a, "store": bucket}),
         ),
         rule_case(
@@ -252,21 +252,21 @@ fn cases() -> Vec<Case> {
         transition_case(
             SCHEDULE,
             "clusterRef is immutable",
-            nightly(&a, &claim),
+            nightly(&a, &pvc_store),
             nightly(&a, &bucket),
-            nightly(&b, &claim),
+            nightly(&b, &pvc_store),
         ),
         rule_case(
             SCHEDULE,
             "exactly one of s3, gcs, azure and pvc",
-            nightly(&a, &claim),
-            nightly(&a, &both),
+            nightly(&a, &pvc_store),
+            nightly(&a, &two_stores),
         ),
         rule_case(
             CLUSTER,
             "exactly one of s3, gcs, azure and pvc",
             json!({"bootstrap": {"restore": {"source": source}}}),
-            json!({"bootstrap": {"restore": {"source": {"store": both, "artifact": "x"}}}}),
+            json!({"bootstrap": {"restore": {"source": {"store": two_stores, "artifact": "x"}}}}),
         ),
         rule_case(
             TASK,
@@ -285,7 +285,7 @@ fn cases() -> Vec<Case> {
             "exactly one of s3, gcs, azure and pvc",
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}}),
             json!({"clusterRef": a, "restoreInPlace": {
-                "acceptDataLoss": "1", "source": {"store": both, "artifact": "x"},
+                "acceptDataLoss": "1", "source": {"store": two_stores, "artifact": "x"},
             }}),
         ),
         transition_case(
@@ -348,12 +348,12 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
         let Case { kind, message_prefix, .. } = case;
         let schema = schema(kind);
         let is_rejected = |spec: &Value, old: Option<&Value>| {
-            let all = rejections(&schema, spec, old);
-            all.iter().any(|message| message.starts_with(message_prefix))
+            let messages = rejections(&schema, spec, old);
+            messages.iter().any(|message| message.starts_with(message_prefix))
         };
         let assert_accepted = |spec: &Value, old: Option<&Value>| {
-            let found = rejections(&schema, spec, old);
-            assert!(found.is_empty(), "{kind}: {message_prefix}: {found:?}");
+            let messages = rejections(&schema, spec, old);
+            assert!(messages.is_empty(), "{kind}: {message_prefix}: {messages:?}");
         };
         let old = case.old.as_ref().unwrap_or(&case.accepted);
         assert_accepted(&case.accepted, None);

@@ -134,8 +134,8 @@ pub fn recreated_backup_status(
             });
         }
     }
-    let is_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
-    status.cluster_id.iter().all(is_id).then_some(BackupStatus { pods: None, ..status })
+    let is_valid_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
+    status.cluster_id.iter().all(is_valid_id).then_some(BackupStatus { pods: None, ..status })
 }
 
 /// Decides the next step for a backup. A pure function.
@@ -144,19 +144,19 @@ pub fn decide_backup(
     observed: &BackupObservation,
     now: Timestamp,
 ) -> BackupDecision {
-    let mut next = BackupTransition { spec, observed, now, status: observed.status.clone() };
-    next.status.observed_generation = Some(observed.generation);
+    let mut transition = BackupTransition { spec, observed, now, status: observed.status.clone() };
+    transition.status.observed_generation = Some(observed.generation);
     let action = if observed.is_expired {
-        next.expire()
+        transition.expire()
     } else {
         match observed.status.phase {
-            JobPhase::Pending => next.begin(),
-            JobPhase::Running => next.poll_backup(),
-            JobPhase::Verifying => next.poll_verification(),
+            JobPhase::Pending => transition.begin(),
+            JobPhase::Running => transition.poll_backup(),
+            JobPhase::Verifying => transition.poll_verification(),
             JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => BackupAction::Wait(None),
         }
     };
-    BackupDecision { action, status: next.into_status() }
+    BackupDecision { action, status: transition.into_status() }
 }
 
 /// Returns the status and the exponential retry delay after the API server rejected a backup's Job.
@@ -168,16 +168,16 @@ pub fn status_after_rejected_job(
     now: Timestamp,
 ) -> (BackupStatus, Duration) {
     let status = observed.status.clone();
-    let mut next = BackupTransition { spec, observed, now, status };
-    next.status.observed_generation = Some(observed.generation);
+    let mut transition = BackupTransition { spec, observed, now, status };
+    transition.status.observed_generation = Some(observed.generation);
     let (kind, is_true) = match purpose {
         JobPurpose::Backup => (conditions::COMPLETE, None),
         JobPurpose::Verify => (conditions::VERIFIED, None),
         JobPurpose::Delete => (conditions::DELETED, Some(false)),
     };
-    next.set_condition(kind, is_true, reasons::JOB_PENDING, rejection);
-    let delay = next.age_of_last_condition().unsigned_abs();
-    (next.into_status(), delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF))
+    transition.set_condition(kind, is_true, reasons::JOB_PENDING, rejection);
+    let delay = transition.age_of_last_condition().unsigned_abs();
+    (transition.into_status(), delay.clamp(WAIT_INTERVAL, MAX_REJECTION_BACKOFF))
 }
 
 struct BackupTransition<'a> {

@@ -122,10 +122,10 @@ fn due_backup(
     status: &mut ScheduleStatus,
     now: Timestamp,
 ) -> Option<(String, Option<String>)> {
-    let mut is_requested = observed.run_now.is_some() && observed.run_now != status.last_run_now;
+    let mut is_run_now = observed.run_now.is_some() && observed.run_now != status.last_run_now;
     // An operator that just crashed may already have created the requested backup.
-    if is_requested && observed.backups.iter().any(|b| b.run_now == observed.run_now) {
-        is_requested = false;
+    if is_run_now && observed.backups.iter().any(|b| b.run_now == observed.run_now) {
+        is_run_now = false;
         status.last_run_now.clone_from(&observed.run_now);
     }
     // Clock skew can put the last schedule time in the future, which would block backups until then.
@@ -136,7 +136,7 @@ fn due_backup(
     let base = last.or(observed.created_at).unwrap_or(now);
     let due = cron_schedule.next_after(base).filter(|due| *due <= now);
     let is_first = spec.immediate && last.is_none() && observed.backups.is_empty();
-    if !is_requested && (spec.suspend || (!is_first && due.is_none())) {
+    if !is_run_now && (spec.suspend || (!is_first && due.is_none())) {
         return None;
     }
     let is_unfinished =
@@ -151,8 +151,8 @@ fn due_backup(
         return None;
     }
     // Name the backup after its due time, so that a retry after a crash creates no duplicate.
-    let timestamp = due.filter(|_| !is_requested).unwrap_or(now);
+    let timestamp = due.filter(|_| !is_run_now).unwrap_or(now);
     let name = format!("{}-{}", observed.name, timestamp.strftime("%Y%m%d%H%M%S"));
     status.last_run_now.clone_from(&observed.run_now);
-    Some((name, observed.run_now.clone().filter(|_| is_requested)))
+    Some((name, observed.run_now.clone().filter(|_| is_run_now)))
 }

@@ -90,7 +90,7 @@ const RULES: &[(Scope, Rule)] = &[
 pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Decision {
     let context = Context::new(spec, observed, now);
     let mut holds: Vec<Step> = Vec::new();
-    let act = RULES.iter().find_map(|(scope, rule)| {
+    let acting_step = RULES.iter().find_map(|(scope, rule)| {
         if holds.iter().any(|hold| hold.blocks(*scope)) {
             return None;
         }
@@ -102,7 +102,7 @@ pub fn decide(spec: &ClusterSpec, observed: &Observation, now: Timestamp) -> Dec
         Some(step)
     });
     let in_backoff = holds.iter().any(Step::in_backoff);
-    let step = act
+    let step = acting_step
         .or_else(|| holds.into_iter().next())
         .unwrap_or_else(|| Step::idle(Scope::Cluster, "nothing to do"));
     let (action, why, requeue_after) = match step {

@@ -40,28 +40,28 @@ impl EffectiveSpec {
             Some(identity) => identity.cluster_id.is_some(),
             None => !spec_context.claims.is_empty(),
         };
-        let good = identity.and_then(good_spec);
-        let good_mode = good.as_ref().map(|good| good.tls.peer.mode);
+        let last_good = identity.and_then(good_spec);
+        let good_mode = last_good.as_ref().map(|last_good| last_good.tls.peer.mode);
         let had_peer_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
         let good_mode = good_mode.or((has_members && had_peer_tls).then_some(TlsMode::Required));
-        let good_quota = good.as_ref().and_then(|good| good.config.quota.clone());
+        let good_quota = last_good.as_ref().and_then(|last_good| last_good.config.quota.clone());
         spec.tls.peer.mode = next_tls_mode(good_mode, has_members, spec.tls.peer.mode);
         if spec.version.is_none() {
             // Pin the last known good version, so that upgrading the operator does not restart every cluster.
-            spec.version = match good {
-                Some(good) => good.version,
+            spec.version = match last_good {
+                Some(last_good) => last_good.version,
                 // The identity ConfigMap was lost and recreated.
                 None if has_members => oldest_version(&spec_context.image_tags),
                 None => None,
             };
         }
         let claims = spec_context.claims.iter();
-        let requested = claims.clone().map(|claim| claim.requested_bytes);
+        let requested_sizes = claims.clone().map(|claim| claim.requested_bytes);
         // Volumes never shrink: even without `autoGrow`, the size is at least that of the smallest existing PVC.
         let claim_bytes = match spec.storage.auto_grow {
             // All volumes grow to match the largest.
-            Some(_) => requested.max(),
-            None => requested.min(),
+            Some(_) => requested_sizes.max(),
+            None => requested_sizes.min(),
         };
         // During an in-place restore, the backup's data may need volumes as large as those of the old members.
         let restore = identity.and_then(|identity| identity.restore.as_ref());
@@ -74,12 +74,12 @@ impl EffectiveSpec {
         let smallest_volume_bytes = capacities.filter(|bytes| *bytes > 0).min();
         if let Some(volume_bytes) = smallest_volume_bytes {
             let good_quota = good_quota.filter(|quota| fits_in(quota, volume_bytes));
-            let has_grown = fits_in(&spec.storage.size, volume_bytes);
+            let is_expansion_complete = fits_in(&spec.storage.size, volume_bytes);
             let quota = spec.config.quota.take();
             // Keep the old quota until the volumes have been expanded, since lowering it could block writes.
             spec.config.quota = match &quota {
                 Some(quota) if !fits_in(quota, volume_bytes) => good_quota,
-                None if !has_grown => good_quota,
+                None if !is_expansion_complete => good_quota,
                 _ => quota,
             };
         }

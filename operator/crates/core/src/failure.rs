@@ -41,9 +41,9 @@ pub fn status_after_action(
             forbidden = failure.forbidden.as_deref().map(Forbidden::from_response).or(forbidden);
         }
         None if decision.in_backoff => {
-            let failed = old.iter().find(|old| old.reason == reasons::RECONCILE_FAILED);
-            if let Some(failed) = failed.filter(|_| forbidden.is_none()) {
-                set_progress_error(&mut status, reasons::RECONCILE_FAILED, failed.message.clone());
+            let error = old.iter().find(|old| old.reason == reasons::RECONCILE_FAILED);
+            if let Some(error) = error.filter(|_| forbidden.is_none()) {
+                set_progress_error(&mut status, reasons::RECONCILE_FAILED, error.message.clone());
             }
         }
         None => forbidden = None,

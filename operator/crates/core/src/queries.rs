@@ -67,9 +67,9 @@ pub(crate) fn list_entry_by_name<'a>(
 /// Returns the desired number of voters, plus one while a healthy voter is being replaced.
 pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     let desired = usize::try_from(context.spec.replicas).unwrap_or(1);
-    let replacing = context.identity.member_to_replace.as_ref();
+    let member_to_replace = context.identity.member_to_replace.as_ref();
     let is_listed =
-        replacing.is_some_and(|name| list_entry_by_name(context.observed, name).is_some());
+        member_to_replace.is_some_and(|name| list_entry_by_name(context.observed, name).is_some());
     desired + usize::from(is_listed)
 }
 
@@ -88,12 +88,12 @@ pub(crate) fn may_remove(context: &Context<'_>, listed: &ListedMember) -> bool {
 /// block each other's replacement.
 pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMember) -> bool {
     let observed = context.observed;
-    let is_intact_copy = observed_member(observed, listed).is_some_and(|member| {
+    let has_intact_data = observed_member(observed, listed).is_some_and(|member| {
         member.probe.response().is_some() && damage(observed, member).is_none()
     });
     let others = voters(observed).into_iter().filter(|other| other.id != listed.id);
     others.filter_map(|other| observed_member(observed, other)).any(|other| {
-        is_repairing(context, other) || (is_intact_copy && damage(observed, other).is_some())
+        is_repairing(context, other) || (has_intact_data && damage(observed, other).is_some())
     })
 }
 
@@ -188,12 +188,12 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
 pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
     let good = context.identity.good_template.as_ref();
-    let is_new = observed.rollback.is_none()
+    let is_template_new = observed.rollback.is_none()
         && good.is_some_and(|good| *good != observed.serialized_template);
     let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
     let is_serving = |m: &MemberObservation| m.probe.response().is_some();
     let pod = member.pod.as_ref();
-    is_new
+    is_template_new
         && has_template(member)
         && !observed.members.iter().any(|m| has_template(m) && is_serving(m))
         && pod.is_none_or(|pod| pod.node_unresponsive_since.is_none())
@@ -228,12 +228,12 @@ pub(crate) fn down_reason(context: &Context<'_>, member: &MemberObservation) -> 
 /// Appends the reason why the member is down, if known, to a status message.
 pub(crate) fn with_down_reason(
     context: &Context<'_>,
-    what: impl core::fmt::Display,
+    message: impl core::fmt::Display,
     member: &MemberObservation,
 ) -> String {
     match down_reason(context, member) {
-        Some(why) => format!("{what}: {why}"),
-        None => what.to_string(),
+        Some(why) => format!("{message}: {why}"),
+        None => message.to_string(),
     }
 }
 
@@ -268,10 +268,10 @@ pub(crate) fn is_pending_on_old_storage_class(
 
 /// Returns how many entries the member has yet to apply to catch up, or 0 if it is not responding.
 fn lag_entries(observed: &Observation, member: &MemberObservation) -> u64 {
-    let newest = observed.responses().map(|response| response.raft_index).max();
+    let highest_commit_index = observed.responses().map(|response| response.raft_index).max();
     member.probe.response().map_or(0, |response| {
-        let newest = newest.unwrap_or(0);
-        newest.saturating_sub(response.raft_applied_index)
+        let highest_commit_index = highest_commit_index.unwrap_or(0);
+        highest_commit_index.saturating_sub(response.raft_applied_index)
     })
 }
 
@@ -348,8 +348,8 @@ pub(crate) fn failure_reason(context: &Context<'_>, voter: &ListedMember) -> Opt
     if pod.is_ready || is_down_and_outdated(context, member) || is_canary(context, member) {
         return None;
     }
-    let waiting = pod.waiting_reason.as_deref().unwrap_or_default();
-    if START_FAILURE_REASONS.iter().any(|reason| waiting.starts_with(reason)) {
+    let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
+    if START_FAILURE_REASONS.iter().any(|reason| waiting_reason.starts_with(reason)) {
         return None;
     }
     let since = failing_since(context, member)?;

@@ -32,12 +32,12 @@ pub fn expired_backups(
     rules: &RetentionSpec,
     time_zone: &TimeZone,
 ) -> Vec<String> {
-    let clusters: BTreeSet<_> = backups.iter().map(|backup| &backup.cluster_id).collect();
+    let cluster_ids: BTreeSet<_> = backups.iter().map(|backup| &backup.cluster_id).collect();
     let expired = |id: &String| {
         let cluster_backups = backups.iter().filter(|backup| backup.cluster_id == *id);
         expired_in_cluster(&cluster_backups.collect::<Vec<_>>(), rules, time_zone)
     };
-    clusters.into_iter().flat_map(expired).collect()
+    cluster_ids.into_iter().flat_map(expired).collect()
 }
 
 /// The newest complete backup and the newest verified one are always kept. Backups that failed verification are counted
@@ -58,7 +58,7 @@ fn expired_in_cluster(
     let Some(newest) = complete.first() else {
         return Vec::new();
     };
-    let verified = complete.iter().find(|backup| backup.is_verified);
+    let newest_verified = complete.iter().find(|backup| backup.is_verified);
     let mut kept = kept_by_rules(&complete, rules, time_zone);
     kept.extend(kept_by_rules(
         &newest_first(|backup| backup.has_failed_verification),
@@ -66,10 +66,10 @@ fn expired_in_cluster(
         time_zone,
     ));
     kept.insert(&newest.name);
-    kept.extend(verified.map(|backup| backup.name.as_str()));
+    kept.extend(newest_verified.map(|backup| backup.name.as_str()));
     let is_expired = |backup: &&&RetentionCandidate| {
-        let is_superseded = backup.is_complete || backup.taken_at < newest.taken_at;
-        is_superseded && !kept.contains(backup.name.as_str())
+        let may_expire = backup.is_complete || backup.taken_at < newest.taken_at;
+        may_expire && !kept.contains(backup.name.as_str())
     };
     let expired = backups.iter().filter(is_expired);
     expired.map(|backup| backup.name.clone()).collect()

@@ -50,8 +50,8 @@ impl RolloutLimiter {
             // Hold the slot for a while after a rollback: the new operator's Pod template may break the other clusters
             // too.
             let identity = observed.identity.as_ref();
-            let bad = identity.and_then(|identity| identity.bad_template.as_ref());
-            if bad.is_some_and(|bad| bad.blocks_other_rollouts(now)) {
+            let bad_template = identity.and_then(|identity| identity.bad_template.as_ref());
+            if bad_template.is_some_and(|bad_template| bad_template.blocks_other_rollouts(now)) {
                 self.clusters.insert(name.clone());
             } else {
                 self.clusters.remove(name);

@@ -166,7 +166,7 @@ fn oldest_version(observed: &Observation) -> Option<String> {
 }
 
 fn capacity(observed: &Observation) -> Option<CapacityStatus> {
-    let largest = observed.responses().map(|response| response.db_size_bytes).max()?;
+    let max_db_bytes = observed.responses().map(|response| response.db_size_bytes).max()?;
     // A learner that is catching up may hold history that the voters have already compacted.
     let voters = observed.responses().filter(|response| !response.is_learner);
     // Space awaiting defragmentation does not count against the quota.
@@ -174,7 +174,7 @@ fn capacity(observed: &Observation) -> Option<CapacityStatus> {
     let quota = i64::try_from(observed.quota_bytes).unwrap_or(i64::MAX);
     Some(CapacityStatus {
         quota_bytes: quota,
-        max_db_size: format!("{}Mi", (largest + (1 << 20) - 1) >> 20),
+        max_db_size: format!("{}Mi", (max_db_bytes + (1 << 20) - 1) >> 20),
         quota_used_percent: if quota > 0 { in_use.saturating_mul(100) / quota } else { 0 },
     })
 }
@@ -279,20 +279,20 @@ fn all_conditions(
 /// a GitOps tool report a failed rollout.
 fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -> Readiness {
     let (spec, observed) = (context.spec, context.observed);
-    let not_true = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
-    let with_reason = |reason: &str| all.iter().find(|c| c.reason == reason);
-    let waiting = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
-    if let Some(cause) = not_true(conditions::ACCEPTED) {
+    let find_unmet = |kind: &str| all.iter().find(|c| c.type_ == kind && c.status != "True");
+    let find_by_reason = |reason: &str| all.iter().find(|c| c.reason == reason);
+    let reconciling = |cause: &Condition| Readiness::reconciling(&cause.reason, &cause.message);
+    if let Some(cause) = find_unmet(conditions::ACCEPTED) {
         match cause.reason.as_str() {
             // Not a failure: the cluster still matches its spec, and the user cannot fix the operator's template.
             reasons::OPERATOR_ROLLED_BACK => {}
             // The same Helm release may still create the Secret or install cert-manager.
-            reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return waiting(cause),
+            reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return reconciling(cause),
             _ => return Readiness::stalled(&cause.reason, &cause.message),
         }
     }
     let fatal = [reasons::SPLIT_BRAIN_SUSPECTED, reasons::PROGRESS_DEADLINE_EXCEEDED];
-    if let Some(cause) = fatal.into_iter().find_map(with_reason) {
+    if let Some(cause) = fatal.into_iter().find_map(find_by_reason) {
         return Readiness::stalled(&cause.reason, &cause.message);
     }
     if spec.hibernated {
@@ -311,17 +311,17 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     {
         return Readiness::reconciling(&operation.operation, &operation.step);
     }
-    let cause = not_true(conditions::AVAILABLE)
-        .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(with_reason))
-        .or_else(|| not_true(conditions::ALL_MEMBERS_READY));
+    let cause = find_unmet(conditions::AVAILABLE)
+        .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(find_by_reason))
+        .or_else(|| find_unmet(conditions::ALL_MEMBERS_READY));
     if let Some(cause) = cause {
-        return waiting(cause);
+        return reconciling(cause);
     }
     if !observed.stale_objects.is_empty() {
         let message = format!("updating {}", observed.stale_objects.join(", "));
         return Readiness::reconciling(reasons::UPDATING, message);
     }
-    let outdated = not_true(conditions::ALL_MEMBERS_UPDATED);
+    let outdated = find_unmet(conditions::ALL_MEMBERS_UPDATED);
     // Between the rolling restarts that enable TLS, all members are briefly up to date.
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
     if (outdated.is_some() && !is_operator_upgrade_rollout(observed)) || is_enabling_tls {
@@ -331,7 +331,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         }
         let enabling_tls =
             || Readiness::reconciling(reasons::UPDATING, "enabling TLS between members");
-        return outdated.map_or_else(enabling_tls, waiting);
+        return outdated.map_or_else(enabling_tls, reconciling);
     }
     Readiness::ready(reasons::AS_EXPECTED, "the cluster is serving and matches its spec")
 }

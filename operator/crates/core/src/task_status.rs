@@ -18,9 +18,9 @@ pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> b
     let metadata = &task.metadata;
     let annotated_uid =
         metadata.annotations.as_ref().and_then(|all| all.get(names::ORIGINAL_UID_ANNOTATION));
-    let recorded = identity.and_then(|identity| recorded_uid(task, identity));
+    let uid_in_identity = identity.and_then(|identity| recorded_uid(task, identity));
     let uid = metadata.uid.as_deref().unwrap_or_default();
-    annotated_uid.into_iter().chain(recorded).any(|original_uid| original_uid != uid)
+    annotated_uid.into_iter().chain(uid_in_identity).any(|original_uid| original_uid != uid)
 }
 
 fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a String> {

@@ -81,11 +81,11 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let is_empty_or = |field: &Option<String>, expected: &str| {
         field.as_deref().is_none_or(|text| text.is_empty() || text == expected)
     };
-    let has_value = toleration.operator.as_deref() == Some("Exists")
+    let value_matches = toleration.operator.as_deref() == Some("Exists")
         || toleration.value.as_deref().unwrap_or("") == taint.value.as_deref().unwrap_or("");
     is_empty_or(&toleration.key, &taint.key)
         && is_empty_or(&toleration.effect, &taint.effect)
-        && has_value
+        && value_matches
 }
 
 /// Whether moving a member from this domain to another one would improve the spread.

@@ -306,17 +306,17 @@ fn run_now_waits_for_the_running_backup_and_runs_once() {
     assert_eq!(trigger.as_deref(), Some("run-1"));
     // The backup was created, but the status update was lost.
     observed.backups.push(scheduled_backup(&name, JobPhase::Pending, Some("run-1")));
-    let again = decide_schedule(&schedule(), &observed, later);
-    assert_eq!(again.new_backup, None);
-    assert_eq!(again.status.last_run_now.as_deref(), Some("run-1"));
+    let after_crash = decide_schedule(&schedule(), &observed, later);
+    assert_eq!(after_crash.new_backup, None);
+    assert_eq!(after_crash.status.last_run_now.as_deref(), Some("run-1"));
 }
 
 #[test]
 fn schedule_resumes_after_the_clock_moves_back() {
     let mut observed =
         ScheduleObservation { name: "nightly".into(), ..ScheduleObservation::default() };
-    let ahead: Timestamp = "2027-06-01T03:00:00Z".parse().unwrap();
-    observed.status.last_schedule_time = Some(Time(ahead));
+    let future_time: Timestamp = "2027-06-01T03:00:00Z".parse().unwrap();
+    observed.status.last_schedule_time = Some(Time(future_time));
     let mut run_at = |time: &str| {
         let decision = decide_schedule(&schedule(), &observed, time.parse().unwrap());
         observed.status = decision.status;

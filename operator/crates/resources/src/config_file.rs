@@ -56,8 +56,8 @@ pub enum MemberStart {
 
 /// Returns a member's config without the bootstrap settings. A change to this config restarts the member.
 pub(crate) fn member_config(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Value> {
-    let recorded = cluster.good_template_part("config", member);
-    let mut config = recorded.unwrap_or_else(|| config_from_spec(cluster, member));
+    let last_good_config = cluster.good_template_part("config", member);
+    let mut config = last_good_config.unwrap_or_else(|| config_from_spec(cluster, member));
     config.insert(QUOTA_KEY.to_owned(), Value::from(cluster.quota_bytes()));
     config
 }

@@ -300,8 +300,8 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// backups. It needs the scratch volume because the member's volume may be too small for both the downloaded snapshot
 /// and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
-    let job_pods = cluster.job_pod_settings();
-    let mut access = PodAccess::for_source(&job_pods, &restore.source);
+    let job_settings = cluster.job_pod_settings();
+    let mut access = PodAccess::for_source(&job_settings, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),
@@ -333,7 +333,7 @@ fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: 
         security_context: Some(container_security()),
         volume_mounts: Some(mounts),
         // A ResourceQuota rejects a Pod if any of its containers has no requests or limits.
-        resources: job_pods.resources,
+        resources: job_settings.resources,
         ..Default::default()
     };
     // The user's init containers run first, since they may prepare the volume.

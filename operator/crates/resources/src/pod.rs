@@ -99,7 +99,7 @@ pub(crate) struct PodAccess {
 
 impl PodAccess {
     /// Grants access to scratch space and, if given, a backup store.
-    pub(crate) fn new(pods: &JobPodSettings, store: Option<&BackupStore>) -> Self {
+    pub(crate) fn new(pod_settings: &JobPodSettings, store: Option<&BackupStore>) -> Self {
         let mut access = Self {
             settings: json!({"scratchDirectory": SCRATCH_DIR}),
             history_flags: Vec::new(),
@@ -112,13 +112,13 @@ impl PodAccess {
             access.add_store(store);
         }
         access.mounts.push(mount("scratch", SCRATCH_DIR));
-        access.volumes.push(scratch_volume(pods.scratch.as_ref()));
+        access.volumes.push(scratch_volume(pod_settings.scratch.as_ref()));
         access
     }
 
     /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history archive.
-    pub(crate) fn for_source(pods: &JobPodSettings, source: &RestoreSource) -> Self {
-        let mut access = Self::new(pods, Some(&source.store));
+    pub(crate) fn for_source(pod_settings: &JobPodSettings, source: &RestoreSource) -> Self {
+        let mut access = Self::new(pod_settings, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
             access.add_history("--from", &source.store, history);
@@ -144,7 +144,7 @@ impl PodAccess {
     }
 
     /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `history` is `<namespace>/<cluster>`.
-    pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, history: &str) {
+    pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, namespaced_name: &str) {
         let (root, prefix) = if let Some(s3) = &store.s3 {
             self.set_env("AWS_ENDPOINT", &s3.endpoint);
             self.set_env("AWS_REGION", &s3.region);
@@ -158,7 +158,7 @@ impl PodAccess {
         } else {
             (BACKUP_VOLUME_DIR.to_owned(), store.pvc.as_ref().map_or("", |pvc| &pvc.prefix))
         };
-        let parts = [root.as_str(), prefix.trim_matches('/'), history, "history"];
+        let parts = [root.as_str(), prefix.trim_matches('/'), namespaced_name, "history"];
         let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
         self.history_flags.push(format!("{flag}={}", parts.join("/")));
         if store.encryption_key_ref.is_some() {
@@ -205,7 +205,7 @@ impl PodAccess {
     /// the fields that differ between Jobs and Deployments.
     pub(crate) fn into_template(
         self,
-        pods: &JobPodSettings,
+        pod_settings: &JobPodSettings,
         platform: &PlatformSettings,
         own_labels: StringMap,
         container: Container,
@@ -218,25 +218,25 @@ impl PodAccess {
             env_from: Some(self.env_from),
             security_context: Some(container_security()),
             volume_mounts: Some(self.mounts),
-            resources: pods.resources.clone(),
+            resources: pod_settings.resources.clone(),
             ..container
         };
         // The operator's tolerations come first, because the first toleration that matches a taint applies.
         let tolerations: Vec<_> =
-            pod.tolerations.iter().flatten().chain(&pods.tolerations).cloned().collect();
+            pod.tolerations.iter().flatten().chain(&pod_settings.tolerations).cloned().collect();
         let spec = PodSpec {
             automount_service_account_token: Some(false),
             enable_service_links: Some(false),
             security_context: Some(pod_security(platform)),
-            image_pull_secrets: Some(references(&pods.pull_secrets)),
+            image_pull_secrets: Some(references(&pod_settings.pull_secrets)),
             containers: vec![container],
             volumes: Some(self.volumes),
-            service_account_name: non_empty(&pods.service_account_name),
-            node_selector: non_empty(&pods.node_selector),
+            service_account_name: non_empty(&pod_settings.service_account_name),
+            node_selector: non_empty(&pod_settings.node_selector),
             tolerations: non_empty(&tolerations),
             ..pod
         };
-        let metadata = pod_metadata(&pods.labels, own_labels, &pods.annotations);
+        let metadata = pod_metadata(&pod_settings.labels, own_labels, &pod_settings.annotations);
         PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
     }
 }

@@ -170,7 +170,7 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
         ports.extend([range(1, names::PEER_PORT - 1), range(names::PEER_PORT + 1, u16::MAX)]);
     }
     let rules = vec![
-        NetworkPolicyIngressRule { from: Some(vec![pods(cluster.selector())]), ports: None },
+        NetworkPolicyIngressRule { from: Some(vec![pods_with(cluster.selector())]), ports: None },
         NetworkPolicyIngressRule { from: clients, ports: Some(ports) },
         metrics_rule(cluster),
     ];
@@ -211,7 +211,7 @@ fn tcp_port(number: u16) -> NetworkPolicyPort {
 }
 
 /// The Pods with these labels in the policy's namespace.
-fn pods(labels: StringMap) -> NetworkPolicyPeer {
+fn pods_with(labels: StringMap) -> NetworkPolicyPeer {
     NetworkPolicyPeer { pod_selector: Some(label_selector(labels)), ..Default::default() }
 }
 
@@ -223,9 +223,9 @@ fn pods_in_namespace(name: &str) -> NetworkPolicyPeer {
 /// Returns the sources that may reach the client port. `None` means no restriction.
 fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
     let mut from = vec![
-        pods(non_empty(&cluster.spec.network_policy.client_pod_labels)?),
+        pods_with(non_empty(&cluster.spec.network_policy.client_pod_labels)?),
         // Backup Jobs and archivers.
-        pods(string_map([(names::MANAGED_BY_LABEL, names::MANAGED_BY)])),
+        pods_with(string_map([(names::MANAGED_BY_LABEL, names::MANAGED_BY)])),
     ];
     let operator_namespace = &cluster.platform.operator_namespace;
     if !operator_namespace.is_empty() {
@@ -241,14 +241,14 @@ fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
 
 /// Subject alternative names for the server certificate.
 pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
-    let mut all = vec!["localhost".to_owned()];
+    let mut alt_names = vec!["localhost".to_owned()];
     for service in [cluster.name.to_owned(), names::read_service(cluster.name)] {
-        all.push(service.clone());
-        all.extend(qualified_names(cluster, &service));
+        alt_names.push(service.clone());
+        alt_names.extend(qualified_names(cluster, &service));
     }
-    all.extend(peer_alt_names(cluster));
-    all.extend(cluster.spec.tls.client.alt_names.iter().cloned());
-    all
+    alt_names.extend(peer_alt_names(cluster));
+    alt_names.extend(cluster.spec.tls.client.alt_names.iter().cloned());
+    alt_names
 }
 
 /// Subject alternative names for the peer certificate.

@@ -469,15 +469,15 @@ fn members_can_be_rendered_from_a_recorded_template() {
         (template_hash(cluster).unwrap(), set, map)
     };
     let cluster = &test_cluster(&spec);
-    let (text, before) = (member_template(cluster).unwrap(), render(cluster));
-    let newer = PlatformSettings {
+    let (recorded_template, before) = (member_template(cluster).unwrap(), render(cluster));
+    let upgraded_platform = PlatformSettings {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
         ..platform()
     };
-    let mut cluster = Cluster { platform: &newer, ..test_cluster(&spec) };
+    let mut cluster = Cluster { platform: &upgraded_platform, ..test_cluster(&spec) };
     assert_ne!(render(&cluster), before);
-    cluster.good_template = Some(&text);
+    cluster.good_template = Some(&recorded_template);
     assert_eq!(render(&cluster), before);
 }
 
@@ -489,7 +489,7 @@ fn invalid_overlay_is_rejected_with_a_message() {
 }
 
 #[test]
-fn join_list_round_trips_through_the_config_file() {
+fn initial_cluster_round_trips_through_the_config_file() {
     let members = vec![
         ("a".to_owned(), "http://a:2380".to_owned()),
         ("b".to_owned(), "http://b:2380".to_owned()),
@@ -548,14 +548,14 @@ fn each_store_type_maps_to_an_archive_location() {
 #[test]
 fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
     let without_history = spec(json!({"hibernated": true}));
-    let archived = with_history(without_history.clone(), json!({"gcs": {"bucket": "b"}}));
+    let history_enabled = with_history(without_history.clone(), json!({"gcs": {"bucket": "b"}}));
     assert_eq!(
-        template_hash(&test_cluster(&archived)).unwrap(),
+        template_hash(&test_cluster(&history_enabled)).unwrap(),
         template_hash(&test_cluster(&without_history)).unwrap()
     );
-    let objects = history_objects(&test_cluster(&archived), false, "");
+    let objects = history_objects(&test_cluster(&history_enabled), false, "");
     assert_eq!(objects[0]["spec"]["replicas"], 0);
-    for (spec, expected) in [(archived, 0), (without_history, objects.len())] {
+    for (spec, expected) in [(history_enabled, 0), (without_history, objects.len())] {
         let cluster = &test_cluster(&spec);
         let obsolete = obsolete_objects(
             cluster,

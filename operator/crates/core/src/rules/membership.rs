@@ -284,10 +284,10 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
 /// restarts can run.
 fn may_relocate(context: &Context<'_>) -> bool {
     let policy = &context.spec.recovery.member_replacement;
-    let abandoned = context.identity.relocation_abandoned_at;
+    let abandoned_at = context.identity.relocation_abandoned_at;
     policy.enabled
         && policy.max_per_hour > 0
-        && abandoned.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
+        && abandoned_at.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
 }
 
 /// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then surplus, so
@@ -334,8 +334,8 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
     let mut previous = observed.previous_status.conditions.iter();
-    let unbalanced = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
-    let is_due = context.has_elapsed(unbalanced.last_transition_time.0, delay)
+    let spread_condition = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
+    let is_due = context.has_elapsed(spread_condition.last_transition_time.0, delay)
         && attempts.is_none_or(|(count, at)| {
             context.has_elapsed(at, delay.saturating_mul(1 << count.min(MAX_REBALANCE_DOUBLINGS)))
         })
@@ -458,19 +458,19 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();
-    let replacing = context.identity.member_to_replace.as_deref();
+    let member_to_replace = context.identity.member_to_replace.as_deref();
     let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
     voters(observed).into_iter().min_by_key(|voter| {
         let member = observed_member(observed, voter);
         let name = listed_name(observed, voter);
-        let colocated = member.and_then(node).map_or(0, |node_name| {
+        let members_on_node = member.and_then(node).map_or(0, |node_name| {
             let others = observed.members.iter().filter_map(node);
             others.filter(|other| *other == node_name).count()
         });
         (
-            replacing.is_none() || name != replacing,
+            member_to_replace.is_none() || name != member_to_replace,
             is_healthy(observed, voter),
-            Reverse(colocated),
+            Reverse(members_on_node),
             Some(voter.id) == leader,
             member.is_none_or(|member| member.template_hash == observed.desired_template_hash),
             name.map(ToOwned::to_owned),

@@ -23,9 +23,9 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let finish = || {
         // Finish the task first: an unfinished task would force another recovery when the only member restarts.
         let result = format!("{survivor} is serving; scaling back up");
-        let finish = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
+        let clear = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
         let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
-        Step::act(action.unwrap_or_else(finish), "the survivor is serving as the only member")
+        Step::act(action.unwrap_or_else(clear), "the survivor is serving as the only member")
     };
     let step = if is_serving_as_only_member(observed, survivor) {
         retire_members(observed, Some(survivor)).unwrap_or_else(finish)

@@ -57,8 +57,8 @@ fn has_seed_restarted(observed: &Observation) -> bool {
 }
 
 fn has_restored_but_not_restarted(member: &MemberObservation) -> bool {
-    let has_prefix = member.template_hash.starts_with(names::RESTORING_HASH_PREFIX);
-    has_prefix && member.phase == MemberPhase::Running
+    let has_restore_template = member.template_hash.starts_with(names::RESTORING_HASH_PREFIX);
+    has_restore_template && member.phase == MemberPhase::Running
 }
 
 /// Runs the preflight checks. Nothing is discarded until the backup is known to be restorable.
@@ -127,10 +127,10 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         let action = Action::finish_task(&record.task, JobPhase::Failed, result);
         return Some(Step::act(action, "restoring another backup instead"));
     }
-    let reported = observed.responses().map(|response| response.revision);
-    let recorded = observed.previous_status.members.iter().filter_map(|m| m.revision);
-    let backed_up = observed.backups.last_complete.iter().map(|(_, revision, _)| *revision);
-    let newest = reported.chain(recorded).chain(backed_up).max().unwrap_or(0);
+    let live_revisions = observed.responses().map(|response| response.revision);
+    let status_revisions = observed.previous_status.members.iter().filter_map(|m| m.revision);
+    let backup_revision = observed.backups.last_complete.iter().map(|(_, revision, _)| *revision);
+    let newest = live_revisions.chain(status_revisions).chain(backup_revision).max().unwrap_or(0);
     let change = IdentityChange::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
         cluster_id,

@@ -106,11 +106,11 @@ pub fn is_operator_upgrade_rollout(observed: &Observation) -> bool {
     let Some(identity) = &observed.identity else {
         return false;
     };
-    let good = identity.good_template.as_ref();
+    let good_template = identity.good_template.as_ref();
     let is_outdated =
         |m: &MemberObservation| is_outdated(observed, m) && !has_temporary_template(m);
     identity.good_spec.as_ref() == Some(&observed.serialized_spec)
-        && good.is_none_or(|good| *good != observed.serialized_template)
+        && good_template.is_none_or(|good_template| *good_template != observed.serialized_template)
         && observed.members.iter().any(is_outdated)
 }
 
@@ -147,7 +147,7 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
 /// from an operator upgrade.
 pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let limit = |member: &MemberObservation| match &member.pod {
+    let timeout = |member: &MemberObservation| match &member.pod {
         Some(pod) if pod.node.is_none() || is_in_setup(pod) => POD_SETUP_TIMEOUT,
         _ => RESTART_TIMEOUT.min(context.unhealthy_after()),
     };
@@ -156,7 +156,7 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         let since = failing_since(context, member);
         is_canary(context, member)
             && pod.is_none_or(|pod| !pod.is_ready && is_pod_current(member))
-            && since.is_some_and(|since| context.has_elapsed(since, limit(member)))
+            && since.is_some_and(|since| context.has_elapsed(since, timeout(member)))
     };
     let member = observed.members.iter().find(has_failed)?;
     let name = &member.name;
@@ -178,9 +178,9 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
 }
 
 fn is_in_setup(pod: &PodObservation) -> bool {
-    let waiting = pod.waiting_reason.as_deref().unwrap_or_default();
+    let waiting_reason = pod.waiting_reason.as_deref().unwrap_or_default();
     let mut reasons = SETUP_REASONS.iter();
-    reasons.any(|reason| waiting.starts_with(reason))
+    reasons.any(|reason| waiting_reason.starts_with(reason))
 }
 
 /// Whether all Pods are current and all members have caught up, so that one can restart.

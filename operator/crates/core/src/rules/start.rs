@@ -219,13 +219,13 @@ pub(crate) fn prevent_rejoin(context: &Context<'_>) -> Option<Step> {
 /// The member list shows that a member has started, even if the member has lost its volume and will never respond
 /// again. Without a quorum to read the list, the member's own response is enough.
 fn started_member_id(observed: &Observation, member: &MemberObservation) -> Option<u64> {
-    let reported = member.probe.response().map(|response| response.member_id);
-    let reported = reported.filter(|id| *id != 0);
+    let reported_id = member.probe.response().map(|response| response.member_id);
+    let reported_id = reported_id.filter(|id| *id != 0);
     if observed.member_list.is_none() {
-        return reported;
+        return reported_id;
     }
     let listed = list_entry_of(observed, member)?;
-    let has_started = reported.map_or(!listed.name.is_empty(), |id| id == listed.id);
+    let has_started = reported_id.map_or(!listed.name.is_empty(), |id| id == listed.id);
     has_started.then_some(listed.id)
 }
 

@@ -61,8 +61,8 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
     let mut revision = compactable_revision(context)?;
     // Compacting what has not been archived would leave a gap in the archive.
     if context.spec.history.is_some() {
-        let archived = observed.history.reports.iter().map(|report| report.revision);
-        revision = revision.min(archived.max().unwrap_or(0));
+        let archived_revisions = observed.history.reports.iter().map(|report| report.revision);
+        revision = revision.min(archived_revisions.max().unwrap_or(0));
     }
     let used_percent = quota_used_percent(observed);
     let threshold = compaction_threshold(identity.live_data_percent);
@@ -102,14 +102,14 @@ fn compaction_threshold(live_data_percent: u64) -> u64 {
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let (observed, identity) = (context.observed, context.identity);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
-        let end = Action::UpdateIdentity(IdentityChange::ReclaimFinished);
-        return identity.reclaim_started_at.map(|_| Step::act(end, "all alarms are cleared"));
+        let finish = Action::UpdateIdentity(IdentityChange::ReclaimFinished);
+        return identity.reclaim_started_at.map(|_| Step::act(finish, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
-    let planned = identity.planned_compaction.map(|(revision, _)| revision);
-    let compact = Action::CompactForSpace { revision: planned.unwrap_or(revision) };
+    let planned_revision = identity.planned_compaction.map(|(revision, _)| revision);
+    let compact = Action::CompactForSpace { revision: planned_revision.unwrap_or(revision) };
     let Some(compacted_at) = identity.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };

@@ -19,7 +19,7 @@ struct Reconciler {
 
 impl Reconciler {
     fn new(replicas: u64) -> Self {
-        let (spec, observed) = healthy(replicas);
+        let (spec, observed) = healthy_cluster(replicas);
         let mut reconciler = Self { spec, observed, now: now(), events: Vec::new() };
         reconciler.reconcile_after(0);
         reconciler
@@ -85,7 +85,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     assert_eq!(decision.status.members[2].message.as_deref(), Some(CATCHING_UP));
     assert_condition(&decision, "StorageHealthy", "False", "StorageRepairing");
     // The repair has finished, but the Pod is not ready yet.
-    reconciler.observed.desired_template_hash = HASH.into();
+    reconciler.observed.desired_template_hash = TEMPLATE_HASH.into();
     reconciler.set_relayed_state(3, StorageState::Intact);
     reconciler.assert_waits_after(600);
     reconciler.assert_waits_after(5);
@@ -192,7 +192,7 @@ fn corrupt_learner_is_not_promoted_and_intact_learner_is_kept() {
 fn task_replaces_a_corrupt_member_immediately() {
     let mut reconciler = Reconciler::new(3);
     reconciler.start_repair(3);
-    reconciler.observed.tasks = vec![running(replacement_task("m3"))];
+    reconciler.observed.tasks = vec![mark_running(replacement_task("m3"))];
     assert!(matches!(reconciler.reconcile_after(0).action, Action::RemoveMember { id: 3, .. }));
 }
 

@@ -20,7 +20,7 @@ fn report(lag_seconds: u32) -> HistoryReport {
 
 /// A cluster whose history archive is up to date. The Job that tests restoring from the archive is running.
 fn with_history() -> (ClusterSpec, Observation) {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.history = serde_json::from_value(json!({"store": {"s3": {"bucket": "b"}}})).unwrap();
     observed.history.reports = vec![report(3)];
     observed.history.test_restore = JobState::Running;
@@ -126,7 +126,7 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
 
 #[test]
 fn client_pods_use_tls_once_all_members_serve_tls() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     assert!(!observed.service_uses_tls(&spec));
     spec.tls.client.mode = ClientTlsMode::Permissive;
     assert!(observed.service_uses_tls(&spec));
@@ -134,7 +134,7 @@ fn client_pods_use_tls_once_all_members_serve_tls() {
     assert!(!observed.service_uses_tls(&spec));
 }
 
-fn undo() -> TaskObservation {
+fn undo_task() -> TaskObservation {
     let undo = UndoTask { target: "prefix=a".into(), ..UndoTask::default() };
     task(TaskSpec { undo: Some(undo), ..TaskSpec::default() })
 }
@@ -148,23 +148,23 @@ fn undo_step(spec: &ClusterSpec, observed: &Observation) -> Option<TaskStep> {
 
 #[test]
 fn undo_needs_only_a_quorum() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     let defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
-    observed.tasks = vec![TaskObservation { name: "older".into(), ..defrag }, undo()];
+    observed.tasks = vec![TaskObservation { name: "older".into(), ..defrag }, undo_task()];
     observed.desired_template_hash = "newer".into();
     fail_member(&mut observed, 3);
     assert_eq!(undo_step(&spec, &observed), Some(TaskStep::StartUndo));
-    assert_eq!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status), None);
+    assert_eq!(task_wait_reason(&undo_task().spec, &decide(&spec, &observed, now()).status), None);
     fail_member(&mut observed, 2);
     observed.member_list = None;
     assert_eq!(undo_step(&spec, &observed), None);
-    assert!(task_wait_reason(&undo().spec, &decide(&spec, &observed, now()).status).is_some());
+    assert!(task_wait_reason(&undo_task().spec, &decide(&spec, &observed, now()).status).is_some());
 }
 
 #[test]
 fn undo_fails_after_pending_for_an_hour() {
-    let (spec, mut observed) = healthy(3);
-    observed.tasks = vec![TaskObservation { created_at: Some(ago(3601)), ..undo() }];
+    let (spec, mut observed) = healthy_cluster(3);
+    observed.tasks = vec![TaskObservation { created_at: Some(ago(3601)), ..undo_task() }];
     let step = undo_step(&spec, &observed);
     assert!(matches!(step, Some(TaskStep::Finish { phase: JobPhase::Failed, .. })), "{step:?}");
 }
@@ -172,9 +172,9 @@ fn undo_fails_after_pending_for_an_hour() {
 #[test]
 fn undo_runs_one_job_and_reports_its_result() {
     let step = |phase, job| {
-        let (spec, mut observed) = healthy(3);
+        let (spec, mut observed) = healthy_cluster(3);
         let status = TaskStatus { phase, ..TaskStatus::default() };
-        observed.tasks = vec![TaskObservation { job, status, ..undo() }];
+        observed.tasks = vec![TaskObservation { job, status, ..undo_task() }];
         undo_step(&spec, &observed)
     };
     let outcome = |job| match step(JobPhase::Running, job) {
@@ -195,13 +195,13 @@ fn undo_runs_one_job_and_reports_its_result() {
     assert_eq!(outcome(JobState::Failed("compacted".into())), "Failed: compacted");
     assert_eq!(outcome(report(0)), "Succeeded: wrote 2 keys, as of revision 9");
     assert_contains(&outcome(report(1)), &["Failed", "could not write 1"]);
-    assert!(undo().spec.is_exempt_from_ttl());
+    assert!(undo_task().spec.is_exempt_from_ttl());
 }
 
 #[test]
 fn an_undo_does_not_start_after_it_has_expired() {
-    let (spec, mut observed) = healthy(3);
-    let mut task = undo();
+    let (spec, mut observed) = healthy_cluster(3);
+    let mut task = undo_task();
     task.spec.undo.as_mut().unwrap().expires_at = Some(Time(now()));
     observed.tasks = vec![task];
     let step = |now| match decide(&spec, &observed, now).action {

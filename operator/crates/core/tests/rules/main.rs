@@ -26,7 +26,7 @@ mod nodes;
 mod readiness;
 mod space;
 
-const HASH: &str = "hash";
+const TEMPLATE_HASH: &str = "hash";
 
 fn now() -> Timestamp {
     Timestamp::from_second(1_800_000_000).unwrap()
@@ -37,10 +37,10 @@ fn ago(seconds: u64) -> Timestamp {
 }
 
 /// A healthy cluster of members m1, m2, …, whose leader is m1.
-fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
+fn healthy_cluster(replicas: u64) -> (ClusterSpec, Observation) {
     let spec = ClusterSpec { replicas: i32::try_from(replicas).unwrap(), ..ClusterSpec::default() };
     let members = (1..=replicas).map(member).collect();
-    let list = (1..=replicas).map(listed).collect();
+    let list = (1..=replicas).map(list_entry).collect();
     let observed = Observation {
         cluster: "c".into(),
         namespace: "n".into(),
@@ -53,7 +53,7 @@ fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
         }),
         members,
         member_list: Some(list),
-        desired_template_hash: HASH.into(),
+        desired_template_hash: TEMPLATE_HASH.into(),
         desired_storage_bytes: 10 << 30,
         quota_bytes: 9 << 30,
         next_member_name: "c-fresh".into(),
@@ -62,7 +62,7 @@ fn healthy(replicas: u64) -> (ClusterSpec, Observation) {
     (spec, observed)
 }
 
-fn listed(id: u64) -> ListedMember {
+fn list_entry(id: u64) -> ListedMember {
     ListedMember {
         id,
         name: format!("m{id}"),
@@ -75,12 +75,12 @@ fn member(id: u64) -> MemberObservation {
     MemberObservation {
         name: format!("m{id}"),
         desired_replicas: 1,
-        template_hash: HASH.into(),
+        template_hash: TEMPLATE_HASH.into(),
         phase: MemberPhase::Running,
         recorded_id: Some(id),
         pod: Some(PodObservation {
             is_ready: true,
-            template_hash: HASH.into(),
+            template_hash: TEMPLATE_HASH.into(),
             ..PodObservation::default()
         }),
         claim: Some(ClaimObservation {
@@ -194,7 +194,7 @@ fn one_hour_window(schedule: &str) -> MaintenanceWindow {
 
 #[test]
 fn healthy_cluster_needs_no_action() {
-    let (spec, observed) = healthy(3);
+    let (spec, observed) = healthy_cluster(3);
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, Action::Wait(Duration::from_secs(30)));
     assert_eq!(decision.status.phase, Phase::Running);
@@ -214,7 +214,7 @@ fn healthy_cluster_needs_no_action() {
 
 #[test]
 fn status_is_stable_across_passes() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     let first = decide(&spec, &observed, now());
     observed.previous_status = first.status.clone();
     let later = now() + Duration::from_secs(100);
@@ -223,7 +223,7 @@ fn status_is_stable_across_passes() {
 
 #[test]
 fn deleted_cluster_keeps_its_data_unless_the_policy_is_delete() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     observed.is_deleting = true;
     assert_waits(&spec, &observed);
     spec.deletion.policy = RetainPolicy::Delete;
@@ -236,7 +236,7 @@ fn deleted_cluster_keeps_its_data_unless_the_policy_is_delete() {
 
 #[test]
 fn paused_and_rejected_clusters_are_only_observed() {
-    let (mut spec, mut observed) = healthy(1);
+    let (mut spec, mut observed) = healthy_cluster(1);
     spec.replicas = 3;
     spec.paused = true;
     let decision = assert_waits(&spec, &observed);
@@ -255,7 +255,7 @@ fn paused_and_rejected_clusters_are_only_observed() {
 /// Members cannot reach each other once their certificates expire.
 #[test]
 fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     observed.stale_objects = vec!["Secret/c-peer-tls".into(), "Service/c".into()];
     observed.certificates.due = vec!["c-peer-tls".into()];
     for (paused, template_error) in [(true, None), (false, Some("no".to_owned()))] {
@@ -326,7 +326,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         ),
     ];
     for (change, reason, message_part) in cases {
-        let (mut spec, mut observed) = healthy(3);
+        let (mut spec, mut observed) = healthy_cluster(3);
         for member in &mut observed.members {
             member.pod.as_mut().unwrap().image_tag = Some("0.2.0".into());
         }
@@ -343,7 +343,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
 /// A bad template from an operator upgrade must affect only one cluster.
 #[test]
 fn operator_upgrade_rolls_one_cluster_at_a_time() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
     let (a, b) = (("n".into(), "a".into()), ("n".into(), "b".into()));
@@ -383,7 +383,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
 /// An operator process that was frozen may resume and apply a stale decision.
 #[test]
 fn stale_restore_step_is_a_no_op() {
-    let (_, observed) = healthy(1);
+    let (_, observed) = healthy_cluster(1);
     let record = RestoreRecord {
         task: "back".into(),
         cluster_id: 8,
@@ -392,19 +392,19 @@ fn stale_restore_step_is_a_no_op() {
         min_revision: 5,
         is_retiring_members: true,
     };
-    let restored = observed.identity.clone().unwrap();
-    for stale in
+    let identity_before = observed.identity.clone().unwrap();
+    for stale_change in
         [IdentityChange::Rebootstrap("m9".into()), IdentityChange::RestoreStarted(Box::new(record))]
     {
-        let changed = change_identity(restored.clone(), &stale, &observed, now());
-        assert_eq!(changed, restored);
+        let changed = change_identity(identity_before.clone(), &stale_change, &observed, now());
+        assert_eq!(changed, identity_before);
     }
 }
 
 /// The storage class does not allow volume expansion, and a member is permanently lost.
 #[test]
 fn rejected_action_does_not_block_other_actions() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.desired_storage_bytes = 20 << 30;
     observed.stale_objects = vec!["PodMonitor/c".into()];
     fail_member(&mut observed, 3);
@@ -428,7 +428,7 @@ fn rejected_action_does_not_block_other_actions() {
 
 #[test]
 fn full_volumes_grow_without_a_quorum() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     for id in 1..=3 {
         fail_member(&mut observed, id);
     }
@@ -439,7 +439,7 @@ fn full_volumes_grow_without_a_quorum() {
 
 #[test]
 fn root_password_is_synced_from_its_secret() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.auth.enabled = true;
     observed.is_auth_enabled = Some(true);
     observed.login = LoginState::RootPasswordChanged;
@@ -459,7 +459,7 @@ fn root_password_is_synced_from_its_secret() {
     observed.root_secret_version = "6".into();
     assert_eq!(next_action(&spec, &observed), reset);
     // The member restarts once more, without the password file.
-    let (_, healthy) = healthy(3);
+    let (_, healthy) = healthy_cluster(3);
     observed.member_list = healthy.member_list;
     observed.login = LoginState::Operator;
     observed.members[1].pod.as_mut().unwrap().template_hash = "password-5".into();
@@ -469,7 +469,7 @@ fn root_password_is_synced_from_its_secret() {
 /// Rolling to the desired template too early would interrupt the password reset every time.
 #[test]
 fn single_member_gets_time_to_reset_the_password() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     observed.member_list = None;
     observed.root_secret_version = "5".into();
     let member = &mut observed.members[0];
@@ -491,7 +491,7 @@ fn single_member_gets_time_to_reset_the_password() {
 /// The Pod is ready, but the operator cannot reach it.
 #[test]
 fn ready_but_unreachable_member_is_not_replaced() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.members[2].probe = Probe::Failed("no route".into());
     set_unhealthy_for(&mut observed, "m3", 86_400);
     assert_waits(&spec, &observed);
@@ -499,7 +499,7 @@ fn ready_but_unreachable_member_is_not_replaced() {
 
 #[test]
 fn cluster_id_mismatch_freezes_the_cluster() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.replicas = 5;
     response_mut(&mut observed.members[2]).cluster_id = 8;
     let decision = assert_waits(&spec, &observed);
@@ -511,7 +511,7 @@ fn cluster_id_mismatch_freezes_the_cluster() {
 
 #[test]
 fn members_are_left_alone_while_the_operator_is_partitioned() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     for member in &mut observed.members {
         member.probe = Probe::Failed("no route".into());
     }
@@ -535,7 +535,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     let spec = ClusterSpec::default();
     let mut observed = Observation {
         next_member_name: "c-fresh".into(),
-        desired_template_hash: HASH.into(),
+        desired_template_hash: TEMPLATE_HASH.into(),
         ..Observation::default()
     };
     assert_eq!(next_action(&spec, &observed), Action::CreateIdentity { seed: "c-fresh".into() });
@@ -560,7 +560,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
 /// The identity ConfigMap and all StatefulSets are lost.
 #[test]
 fn members_are_started_to_recover_a_lost_identity() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.identity = None;
     observed.member_list = None;
     let mut members = std::mem::take(&mut observed.members);
@@ -581,7 +581,7 @@ fn members_are_started_to_recover_a_lost_identity() {
 
 #[test]
 fn deleted_identity_is_rebuilt_from_member_responses() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.identity = None;
     assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
     response_mut(&mut observed.members[2]).cluster_id = 8;
@@ -590,7 +590,7 @@ fn deleted_identity_is_rebuilt_from_member_responses() {
 
 #[test]
 fn cluster_never_bootstraps_twice() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     observed.members.clear();
     observed.member_list = None;
     for _ in 0..2 {
@@ -606,7 +606,7 @@ fn cluster_never_bootstraps_twice() {
 
 #[test]
 fn hibernation_stops_the_leader_last() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.hibernated = true;
     let mut stopped = Vec::new();
     for _ in 0..3 {
@@ -624,7 +624,7 @@ fn hibernation_stops_the_leader_last() {
 
 #[test]
 fn quorum_loss_triggers_no_automatic_recovery() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     lose_quorum(&mut observed);
     set_unhealthy_for(&mut observed, "m2", 100_000);
     set_unhealthy_for(&mut observed, "m3", 100_000);
@@ -634,7 +634,7 @@ fn quorum_loss_triggers_no_automatic_recovery() {
 
 #[test]
 fn status_reports_the_loss_of_all_volumes() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.members.clear();
     observed.member_list = None;
     let is_explained = |observed: &Observation| {
@@ -650,7 +650,7 @@ fn task(spec: TaskSpec) -> TaskObservation {
     TaskObservation { name: "t".into(), spec, ..TaskObservation::default() }
 }
 
-fn running(mut task: TaskObservation) -> TaskObservation {
+fn mark_running(mut task: TaskObservation) -> TaskObservation {
     task.status.phase = JobPhase::Running;
     task
 }
@@ -668,7 +668,7 @@ fn recovery_task(cluster_id: &str, survivor: &str) -> TaskObservation {
 
 #[test]
 fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     let recover = recovery_task("7", "m1");
     let compact =
@@ -683,7 +683,7 @@ fn unneeded_quorum_recovery_is_rejected_while_an_older_task_waits() {
 
 #[test]
 fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     lose_quorum(&mut observed);
     response_mut(&mut observed.members[0]).is_learner = true;
     observed.tasks = vec![recovery_task("7", "m1")];
@@ -693,7 +693,7 @@ fn quorum_recovery_rejects_a_learner_even_if_no_voter_responds() {
 
 #[test]
 fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     lose_quorum(&mut observed);
     // m4 has lost its volume, and m5's log is behind the others.
     observed.members.push(MemberObservation { claim: None, probe: Probe::Skipped, ..member(4) });
@@ -740,7 +740,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
 #[test]
 fn nospace_alarm_is_resolved_while_a_member_is_down() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     let alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
     fail_member(&mut observed, 3);
@@ -754,7 +754,7 @@ fn nospace_alarm_is_resolved_while_a_member_is_down() {
 
 #[test]
 fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
     set_recently_compacted(&mut observed);
@@ -818,7 +818,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
 /// The storage class rejects the expansion. Changing the class, deleting keys or running a task may still help.
 #[test]
 fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
     observed.alarms = vec![Alarm { member_id: 2, kind: AlarmKind::Nospace }];
     set_recently_compacted(&mut observed);
@@ -844,7 +844,7 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
 
 #[test]
 fn corrupt_member_is_fenced_and_replaced() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![Alarm { member_id: 3, kind: AlarmKind::Corrupt }];
     // Every member reports that it is not ready while the alarm is raised.
     for member in &mut observed.members {
@@ -868,14 +868,14 @@ fn corrupt_member_is_fenced_and_replaced() {
 /// At cutover, a live migration raises this alarm in its source cluster to block writes.
 #[test]
 fn alarm_for_an_unknown_member_is_not_disarmed() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![Alarm { member_id: 77, kind: AlarmKind::Corrupt }];
     assert_waits(&spec, &observed);
 }
 
 #[test]
 fn replacements_are_rate_limited_per_hour() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
@@ -886,8 +886,8 @@ fn replacements_are_rate_limited_per_hour() {
 }
 
 /// A three-member cluster in which m1 has restarted with a new template and has been down for `seconds`.
-fn with_new_template(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observation) {
-    let (spec, mut observed) = healthy(3);
+fn with_failing_canary(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = healthy_cluster(3);
     observed.generation = 4;
     observed.serialized_template = "new".into();
     for member in &mut observed.members[1..] {
@@ -915,21 +915,21 @@ fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
 
 #[test]
 fn image_pull_error_marks_the_template_bad_and_is_reported() {
-    let image = "ImagePullBackOff: Back-off pulling image \"nowhere/metastore:1.0.0\"";
-    let (spec, observed) = with_new_template(image, 100);
+    let pull_error = "ImagePullBackOff: Back-off pulling image \"nowhere/metastore:1.0.0\"";
+    let (spec, observed) = with_failing_canary(pull_error, 100);
     let decision = assert_waits(&spec, &observed);
-    assert!(decision.why.contains(image), "{}", decision.why);
-    let (spec, observed) = with_new_template(image, 121);
+    assert!(decision.why.contains(pull_error), "{}", decision.why);
+    let (spec, observed) = with_failing_canary(pull_error, 121);
     let decision = decide(&spec, &observed, now());
     let bad = bad_template_of(&decision).unwrap();
-    assert_eq!((bad.generation, bad.template_hash.as_str()), (4, HASH));
-    assert!(bad.message.contains(image), "{}", bad.message);
+    assert_eq!((bad.generation, bad.template_hash.as_str()), (4, TEMPLATE_HASH));
+    assert!(bad.message.contains(pull_error), "{}", bad.message);
 }
 
 /// The user has changed nothing, so the status must explain why members have outdated templates.
 #[test]
 fn status_reports_a_rollout_deferred_for_other_clusters() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
     for good_template in [Some(String::new()), None] {
@@ -952,7 +952,7 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
 fn unschedulable_pod_has_a_longer_rollback_timeout() {
     let reason = "0/3 nodes are available: 3 Insufficient memory.";
     for (seconds, rolls_back) in [(180, false), (599, false), (601, true)] {
-        let (spec, mut observed) = with_new_template(reason, seconds);
+        let (spec, mut observed) = with_failing_canary(reason, seconds);
         observed.members[0].pod.as_mut().unwrap().node = None;
         let decision = decide(&spec, &observed, now());
         assert_eq!(bad_template_of(&decision).is_some(), rolls_back, "{decision:?}");
@@ -965,7 +965,7 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
 /// A replacement would fail too, because it would have the same image and be subject to the same ResourceQuota.
 #[test]
 fn member_is_not_replaced_when_its_pod_cannot_start() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 3600);
     for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
@@ -992,7 +992,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
 
 #[test]
 fn briefly_unavailable_member_is_not_replaced() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 60);
     let decision = assert_waits(&spec, &observed);
@@ -1003,7 +1003,7 @@ fn briefly_unavailable_member_is_not_replaced() {
 /// Node maintenance takes a day, and the user has either disabled replacement or paused the cluster.
 #[test]
 fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 86_400);
     assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
@@ -1020,7 +1020,7 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
 
 /// A cluster in which m3 has been slow for `seconds`.
 fn with_slow_member(seconds: u64) -> (ClusterSpec, Observation) {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     make_slow(&mut observed, 3);
     set_state_for(&mut observed, "m3", MemberState::Slow, seconds);
     (spec, observed)
@@ -1046,7 +1046,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
     assert_eq!(next_change(&spec, &observed), add_member);
 
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     set_state_for(&mut observed, "m2", MemberState::Slow, 1801);
     for (member, index) in [(0, 60_001), (1, 10_000), (2, 60_001)] {
         let response = response_mut(&mut observed.members[member]);
@@ -1059,33 +1059,33 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
 /// A PVC is obsolete if it is being deleted or has the wrong storage class. A PVC's class cannot be changed.
 #[test]
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
-    let replacing = |name: Option<&str>| {
+    let set_member_to_replace = |name: Option<&str>| {
         let name = name.map(ToOwned::to_owned);
         Action::UpdateIdentity(IdentityChange::SetMemberToReplace(name))
     };
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
-    assert_eq!(next_action(&spec, &observed), replacing(Some("m1")));
+    assert_eq!(next_action(&spec, &observed), set_member_to_replace(Some("m1")));
 
-    let (_, mut observed) = healthy(3);
+    let (_, mut observed) = healthy_cluster(3);
     spec.storage.storage_class_name = Some("fast".into());
     for member in &mut observed.members {
         member.claim.as_mut().unwrap().storage_class = Some("slow".into());
     }
     // The leader goes last.
-    assert_eq!(next_action(&spec, &observed), replacing(Some("m2")));
+    assert_eq!(next_action(&spec, &observed), set_member_to_replace(Some("m2")));
     observed.identity.as_mut().unwrap().member_to_replace = Some("gone".into());
-    assert_eq!(next_action(&spec, &observed), replacing(None));
+    assert_eq!(next_action(&spec, &observed), set_member_to_replace(None));
 }
 
 #[test]
 fn pending_member_is_removed_when_its_storage_class_is_reverted() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     let identity = observed.identity.as_mut().unwrap();
     (identity.member_to_replace, identity.pending_member) = (Some("m2".into()), Some("m4".into()));
     let mut is_abandoned = |desired: Option<&str>, has_default_class| {
         let mut observed = observed.clone();
-        let learner = ListedMember { name: String::new(), is_learner: true, ..listed(4) };
+        let learner = ListedMember { name: String::new(), is_learner: true, ..list_entry(4) };
         observed.member_list.as_mut().unwrap().push(learner);
         let storage_class = Some("old".into());
         observed.members.push(MemberObservation {
@@ -1112,7 +1112,7 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
 
 #[test]
 fn lost_passwords_are_reset_even_if_member_list_succeeds() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.login = LoginState::Rejected;
     assert!(matches!(next_action(&spec, &observed), Action::ResetRootPassword { .. }));
 }
@@ -1146,12 +1146,12 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     spec.recovery.member_replacement.slow_after = "0s".into();
     assert_kept(&spec, &observed, "slowAfter is disabled");
 
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     set_state_for(&mut observed, "m3", MemberState::Slow, 2000);
     let decision = assert_kept(&spec, &observed, "the member has caught up");
     assert_eq!(condition_of(&decision, "Degraded").0, "False");
 
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     make_slow(&mut observed, 1);
     set_state_for(&mut observed, "m1", MemberState::Slow, 2000);
     assert_kept(&spec, &observed, "there is no other member to compare with");
@@ -1159,7 +1159,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
 
 #[test]
 fn move_leader_task_without_a_target_transfers_once() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     let move_leader = Some(MoveLeaderTask::default());
     observed.tasks = vec![task(TaskSpec { move_leader, ..TaskSpec::default() })];
     observed.tasks[0].status.phase = JobPhase::Running;
@@ -1174,7 +1174,7 @@ fn move_leader_task_without_a_target_transfers_once() {
 
 #[test]
 fn clock_moving_back_does_not_trigger_a_replacement() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 0);
     observed.previous_status.members[0].since = Some(Time(now() + Duration::from_secs(100_000)));
@@ -1183,7 +1183,7 @@ fn clock_moving_back_does_not_trigger_a_replacement() {
 
 #[test]
 fn scale_in_does_not_remove_the_leader() {
-    let (mut spec, observed) = healthy(3);
+    let (mut spec, observed) = healthy_cluster(3);
     spec.replicas = 1;
     let Action::RemoveMember { id, .. } = next_action(&spec, &observed) else {
         panic!("expected a member to be removed");
@@ -1193,7 +1193,7 @@ fn scale_in_does_not_remove_the_leader() {
 
 #[test]
 fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.cluster_domain = "cluster.local".into();
     for (index, name) in ["m1", "m2", "m3"].into_iter().enumerate() {
         let peer_url = format!("https://{name}-0.c-peer.n.svc.cluster.local:2380");
@@ -1214,7 +1214,7 @@ fn stale_peer_url_is_updated_only_while_all_members_are_healthy() {
 #[test]
 fn external_changes_to_a_member_are_reverted() {
     // The member's ConfigMap is missing, with or without a quorum.
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.members[1].has_config_drift = true;
     let rewrite =
         Action::SetStartMode { name: "m2".into(), start: StartMode::Run, member_id: Some(2) };
@@ -1223,7 +1223,7 @@ fn external_changes_to_a_member_are_reverted() {
     assert_eq!(next_action(&spec, &observed), rewrite);
     // The member's StatefulSet has been scaled.
     for (is_fenced, actual, desired) in [(false, 0, 1), (false, 2, 1), (true, 1, 0)] {
-        let (spec, mut observed) = healthy(3);
+        let (spec, mut observed) = healthy_cluster(3);
         observed.members[1].is_fenced = is_fenced;
         observed.members[1].desired_replicas = actual;
         let scale = Action::Scale { name: "m2".into(), replicas: desired };
@@ -1234,7 +1234,7 @@ fn external_changes_to_a_member_are_reverted() {
 /// An operator that crashed while deleting a member's objects must resume the deletion.
 #[test]
 fn config_of_a_removed_member_is_not_recreated() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.replicas = 2;
     observed.member_list.as_mut().unwrap().remove(1);
     observed.members[1].has_config_drift = true;
@@ -1248,7 +1248,7 @@ fn config_of_a_removed_member_is_not_recreated() {
 
 #[test]
 fn volume_expansion_precedes_restarts() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.desired_storage_bytes = 20 << 30;
     observed.desired_template_hash = "other".into();
     assert_eq!(
@@ -1259,7 +1259,7 @@ fn volume_expansion_precedes_restarts() {
 
 #[test]
 fn restarts_are_sequential_and_respect_the_maintenance_window() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     observed.desired_template_hash = "other".into();
     assert_eq!(next_action(&spec, &observed), Action::Roll { name: "m2".into() });
     // m2's Pod still has the old template, so no other member restarts.
@@ -1277,7 +1277,7 @@ fn restarts_are_sequential_and_respect_the_maintenance_window() {
 /// Alarms and users belong to the source cluster, where a cutover raises an alarm that must not be disarmed.
 #[test]
 fn alarms_and_auth_are_left_alone_while_mirroring() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.auth.enabled = true;
     observed.is_auth_enabled = Some(false);
     for kind in [AlarmKind::Corrupt, AlarmKind::Nospace] {
@@ -1293,7 +1293,7 @@ fn alarms_and_auth_are_left_alone_while_mirroring() {
 
 #[test]
 fn auth_is_toggled_only_if_it_differs_from_the_spec() {
-    let (mut spec, mut observed) = healthy(1);
+    let (mut spec, mut observed) = healthy_cluster(1);
     spec.auth = AuthSpec { enabled: true, ..AuthSpec::default() };
     observed.is_auth_enabled = Some(false);
     assert_eq!(next_action(&spec, &observed), Action::EnableAuth);
@@ -1309,7 +1309,7 @@ fn auth_is_toggled_only_if_it_differs_from_the_spec() {
 
 #[test]
 fn rollout_waits_for_certificates() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.desired_template_hash = "with TLS".into();
     observed.certificates.is_enabled = true;
     assert_waits(&spec, &observed);
@@ -1320,14 +1320,14 @@ fn rollout_waits_for_certificates() {
 
 #[test]
 fn tasks_run_step_by_step() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.tasks =
         vec![task(TaskSpec { compact: Some(CompactTask { revision: 5 }), ..TaskSpec::default() })];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Compact(5));
     let move_leader = Some(MoveLeaderTask { to: "m3".into() });
-    observed.tasks = vec![running(task(TaskSpec { move_leader, ..TaskSpec::default() }))];
+    observed.tasks = vec![mark_running(task(TaskSpec { move_leader, ..TaskSpec::default() }))];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::MoveLeader { from: 1, to: 3 });
     // Tasks wait while a member is down.
     fail_member(&mut observed, 2);
@@ -1336,8 +1336,8 @@ fn tasks_run_step_by_step() {
 
 #[test]
 fn cutover_is_idempotent_and_prevents_reverting_the_service() {
-    let (mut spec, mut observed) = healthy(3);
-    let running_task = |spec| vec![running(task(spec))];
+    let (mut spec, mut observed) = healthy_cluster(3);
+    let running_task = |spec| vec![mark_running(task(spec))];
     let cutover =
         running_task(TaskSpec { cutover: Some(CutoverTask::default()), ..TaskSpec::default() });
     let revert = running_task(TaskSpec {
@@ -1381,7 +1381,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
 /// Automatic replacement may be disabled or rate-limited.
 #[test]
 fn task_replaces_an_unhealthy_member() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.recovery.member_replacement.enabled = false;
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 30);
@@ -1407,7 +1407,7 @@ fn task_replaces_an_unhealthy_member() {
 
 #[test]
 fn task_reports_why_it_is_waiting() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     let defragment = TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() };
     let why = |observed: &Observation| {
         task_wait_reason(&defragment, &decide(&spec, observed, now()).status)
@@ -1420,7 +1420,7 @@ fn task_reports_why_it_is_waiting() {
 
 #[test]
 fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     for response in observed.members.iter_mut().map(response_mut) {
         response.db_size_bytes = 1 << 30;
         response.db_in_use_bytes = 100 << 20;
@@ -1436,24 +1436,24 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
 fn member_leaves_join_mode_once_it_has_started() {
     let require_data =
         Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
-    let joining = || {
-        let (spec, mut observed) = healthy(3);
+    let with_joining_member = || {
+        let (spec, mut observed) = healthy_cluster(3);
         observed.members[2].phase = MemberPhase::Joining;
         observed.members[2].recorded_id = None;
         observed.member_list.as_mut().unwrap()[2].is_learner = true;
         (spec, observed)
     };
-    let (spec, mut observed) = joining();
+    let (spec, mut observed) = with_joining_member();
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.member_list = None;
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member responds, but the member list does not have its name yet.
-    let (spec, mut observed) = joining();
+    let (spec, mut observed) = with_joining_member();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member is unresponsive, but the member list has its name.
-    let (spec, mut observed) = joining();
+    let (spec, mut observed) = with_joining_member();
     fail_member(&mut observed, 3);
     assert_eq!(next_action(&spec, &observed), require_data);
     // The member has never started.
@@ -1466,23 +1466,23 @@ fn with_new_member(
     has_started: bool,
     node_unresponsive_since: Option<Timestamp>,
 ) -> (ClusterSpec, Observation) {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.replicas = 5;
-    let mut new = member(4);
-    new.probe = Probe::Failed("no response".into());
-    new.pod.as_mut().unwrap().is_ready = false;
-    new.pod.as_mut().unwrap().node_unresponsive_since = node_unresponsive_since;
-    let mut entry = listed(4);
+    let mut learner = member(4);
+    learner.probe = Probe::Failed("no response".into());
+    learner.pod.as_mut().unwrap().is_ready = false;
+    learner.pod.as_mut().unwrap().node_unresponsive_since = node_unresponsive_since;
+    let mut entry = list_entry(4);
     entry.is_learner = true;
     if !has_started {
-        new.phase = MemberPhase::Joining;
-        new.recorded_id = None;
-        new.initial_cluster_for_new_member =
-            (1..=4).map(|id| (format!("m{id}"), listed(id).peer_urls[0].clone())).collect();
+        learner.phase = MemberPhase::Joining;
+        learner.recorded_id = None;
+        learner.initial_cluster_for_new_member =
+            (1..=4).map(|id| (format!("m{id}"), list_entry(id).peer_urls[0].clone())).collect();
         entry.name = String::new();
         observed.identity.as_mut().unwrap().pending_member = Some("m4".into());
     }
-    observed.members.push(new);
+    observed.members.push(learner);
     observed.member_list.as_mut().unwrap().push(entry);
     (spec, observed)
 }
@@ -1540,8 +1540,8 @@ fn uncreatable_member_is_removed_when_it_blocks_other_changes() {
 #[test]
 fn new_member_is_kept_while_its_node_may_recover() {
     // The node will count as unresponsive in 30 s, has been unresponsive for only a minute, or is healthy.
-    let ahead = now() + Duration::from_secs(30);
-    for node_unresponsive_since in [Some(ahead), Some(ago(60)), None] {
+    let future_deadline = now() + Duration::from_secs(30);
+    for node_unresponsive_since in [Some(future_deadline), Some(ago(60)), None] {
         for has_started in [false, true] {
             let (spec, observed) = with_new_member(has_started, node_unresponsive_since);
             let decision = assert_waits(&spec, &observed);
@@ -1557,7 +1557,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
 
 #[test]
 fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     observed.identity.as_mut().unwrap().cluster_id = None;
     observed.members[0].phase = MemberPhase::Bootstrapping;
     observed.members[0].recorded_id = None;
@@ -1622,7 +1622,7 @@ fn learner_is_promoted_at_90_percent_of_the_log() {
 
 #[test]
 fn rate_limited_replacement_does_not_block_volume_expansion() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
     observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
@@ -1736,7 +1736,7 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
 /// The previous quota applies until the volumes have grown. Falling back to a lower one could block writes.
 #[test]
 fn quota_increase_waits_for_volume_expansion() {
-    let quota = |good: Option<&str>, desired: Option<&str>, volume_gib: u64| {
+    let quota = |previous_quota: Option<&str>, desired: Option<&str>, volume_gib: u64| {
         let spec = |quota: Option<&str>| {
             let mut spec = ClusterSpec::default();
             spec.storage.size = "50Gi".into();
@@ -1745,7 +1745,7 @@ fn quota_increase_waits_for_volume_expansion() {
         };
         let spec_context = SpecContext {
             identity: Some(Identity {
-                good_spec: Some(serde_json::to_string(&spec(good)).unwrap()),
+                good_spec: Some(serde_json::to_string(&spec(previous_quota)).unwrap()),
                 ..Identity::default()
             }),
             claims: vec![ClaimObservation {
@@ -1757,7 +1757,7 @@ fn quota_increase_waits_for_volume_expansion() {
         let quota = EffectiveSpec::new(&spec(desired), &spec_context).spec.config.quota;
         quota.map(|quota| quota.0)
     };
-    for (good, desired, volume_gib, expected) in [
+    for (previous_quota, desired, volume_gib, expected) in [
         (Some("8Gi"), Some("40Gi"), 10, Some("8Gi")),
         (Some("8Gi"), Some("40Gi"), 50, Some("40Gi")),
         (Some("8Gi"), None, 10, Some("8Gi")),
@@ -1767,7 +1767,7 @@ fn quota_increase_waits_for_volume_expansion() {
         (Some("8Gi"), Some("40Gi"), 5, None),
         (None, Some("40Gi"), 10, None),
     ] {
-        let actual = quota(good, desired, volume_gib);
+        let actual = quota(previous_quota, desired, volume_gib);
         assert_eq!(actual.as_deref(), expected, "{desired:?} on {volume_gib} Gi");
     }
 }
@@ -1779,8 +1779,8 @@ fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
         let effective = EffectiveSpec::new(&ClusterSpec::default(), spec_context);
         effective.spec.tls.peer.mode
     };
-    let new = SpecContext::default();
-    assert_eq!(mode(&new), TlsMode::Required);
+    let new_cluster = SpecContext::default();
+    assert_eq!(mode(&new_cluster), TlsMode::Required);
     let volumes_only =
         SpecContext { claims: vec![ClaimObservation::default()], ..SpecContext::default() };
     assert_eq!(mode(&volumes_only), TlsMode::Preferred);
@@ -1788,7 +1788,7 @@ fn members_accept_plaintext_and_tls_after_the_identity_config_map_is_lost() {
 
 /// A cluster that is scaling out to three members, whose last member is a learner.
 fn with_learner(members: u64) -> (ClusterSpec, Observation) {
-    let (mut spec, mut observed) = healthy(members);
+    let (mut spec, mut observed) = healthy_cluster(members);
     spec.replicas = 3;
     observed.member_list.as_mut().unwrap().last_mut().unwrap().is_learner = true;
     response_mut(observed.members.last_mut().unwrap()).is_learner = true;

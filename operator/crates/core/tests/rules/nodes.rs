@@ -9,7 +9,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Creates nodes n0, n1, … in `zones` and places the members on the nodes with the given indexes.
 fn cluster_on_nodes(zones: &[&str], nodes: [usize; 3]) -> (ClusterSpec, Observation) {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     for (index, zone) in zones.iter().enumerate() {
         let name = format!("n{index}");
         let labels = from_value(json!({HOSTNAME: name, "topology.kubernetes.io/zone": zone}));
@@ -54,7 +54,7 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
         pin_m2_volume(&mut three_members, nodes);
         assert_eq!(three_members.min_available(&spec), Some(2));
 
-        let (mut spec, mut observed) = healthy(1);
+        let (mut spec, mut observed) = healthy_cluster(1);
         observed.members[0].claim = three_members.members[1].claim.take();
         observed.members[0].pod.as_mut().unwrap().node = Some("n1".into());
         observed.nodes = three_members.nodes;
@@ -149,7 +149,7 @@ fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> Identity
 fn add_pending_learner(observed: &mut Observation) {
     observed.members.push(member(4));
     fail_member(observed, 4);
-    observed.member_list.as_mut().unwrap().push(ListedMember { is_learner: true, ..listed(4) });
+    observed.member_list.as_mut().unwrap().push(ListedMember { is_learner: true, ..list_entry(4) });
 }
 
 #[test]

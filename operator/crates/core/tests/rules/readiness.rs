@@ -70,7 +70,7 @@ fn kstatus_reflects_the_cluster_state() {
         ),
     ];
     for (number, (change, expected)) in cases.iter().enumerate() {
-        let (mut spec, mut observed) = healthy(3);
+        let (mut spec, mut observed) = healthy_cluster(3);
         change(&mut spec, &mut observed);
         assert_eq!(kstatus(&decide(&spec, &observed, now()).status), *expected, "case {number}");
     }
@@ -78,7 +78,7 @@ fn kstatus_reflects_the_cluster_state() {
 
 #[test]
 fn cluster_is_stalled_after_the_progress_deadline_or_an_admission_denial() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.replicas = 5;
     let decision = decide(&spec, &observed, now());
     let forbidden = Some("exceeded quota".to_owned());
@@ -86,20 +86,20 @@ fn cluster_is_stalled_after_the_progress_deadline_or_an_admission_denial() {
     let status = status_after_action(&decision, &observed.previous_status, Some(&failure), now());
     assert_eq!(kstatus(&status), "Stalled ForbiddenByAdmission");
     let backing_off = Decision { in_backoff: true, ..decision.clone() };
-    let kept = status_after_action(&backing_off, &status, None, now());
-    assert_eq!(kstatus(&kept), "Stalled ForbiddenByAdmission");
+    let status_in_backoff = status_after_action(&backing_off, &status, None, now());
+    assert_eq!(kstatus(&status_in_backoff), "Stalled ForbiddenByAdmission");
     assert_eq!(
         kstatus(&status_after_action(&decision, &status, None, now())),
         "Reconciling ScalingOut"
     );
     observed.previous_status = decision.status;
-    let late = decide(&spec, &observed, now() + Duration::from_secs(601));
-    assert_eq!(kstatus(&late.status), "Stalled ProgressDeadlineExceeded");
+    let after_deadline = decide(&spec, &observed, now() + Duration::from_secs(601));
+    assert_eq!(kstatus(&after_deadline.status), "Stalled ProgressDeadlineExceeded");
 }
 
 #[test]
 fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.stale_objects = vec!["Service/c".into()];
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Available").0, "True");
     for member in &mut observed.members {
@@ -110,7 +110,7 @@ fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
 
 #[test]
 fn in_place_restore_finishes_only_after_the_seed_restarts() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     observed.identity.as_mut().unwrap().restore = Some(RestoreRecord {
         task: "restore".into(),
         cluster_id: 6,
@@ -119,15 +119,15 @@ fn in_place_restore_finishes_only_after_the_seed_restarts() {
         min_revision: 0,
         is_retiring_members: false,
     });
-    let finished = Action::UpdateIdentity(IdentityChange::RestoreFinished);
-    assert_eq!(next_action(&spec, &observed), finished);
+    let finish_restore = Action::UpdateIdentity(IdentityChange::RestoreFinished);
+    assert_eq!(next_action(&spec, &observed), finish_restore);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
-    assert_ne!(next_action(&spec, &observed), finished);
+    assert_ne!(next_action(&spec, &observed), finish_restore);
 }
 
 #[test]
 fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     let latest = serde_json::json!({"restore": {"latestOrEmpty": {"store": {}}}});
     spec.bootstrap = serde_json::from_value(latest).unwrap();
     observed.bootstrap_artifact = Some(Ok("n/c".into()));
@@ -137,7 +137,7 @@ fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
 
 #[test]
 fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
-    let (spec, observed) = healthy(3);
+    let (spec, observed) = healthy_cluster(3);
     let failure = ReconcileFailure { message: "503".into(), forbidden: None };
     let ready = decide(&spec, &observed, now()).status;
     let status = status_after_failed_observation(&ready, &failure, now());
@@ -147,7 +147,7 @@ fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
 
 #[test]
 fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     let identity = observed.identity.as_mut().unwrap();
     (identity.cluster_id, identity.restored_from) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Bootstrapping;
@@ -191,11 +191,11 @@ fn generated_names_are_recorded_except_for_routine_maintenance() {
 }
 
 #[test]
-fn a_certificate_is_unhealthy_only_once_its_renewal_is_overdue() {
+fn a_certificate_is_unhealthy_only_when_its_renewal_is_overdue() {
     for (duration, hours_left, expected) in
         [("2160h", 169, "True"), ("2160h", 167, "False"), ("24h", 8, "True"), ("24h", 3, "False")]
     {
-        let (mut spec, mut observed) = healthy(3);
+        let (mut spec, mut observed) = healthy_cluster(3);
         spec.tls.duration = duration.into();
         observed.certificates.is_enabled = true;
         observed.certificates.is_ready = true;

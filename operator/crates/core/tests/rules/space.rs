@@ -33,14 +33,14 @@ fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Ac
 #[test]
 fn writes_resume_within_seconds_after_keys_are_deleted() {
     for percent in [100, 190] {
-        let (spec, mut observed) = healthy(3);
+        let (spec, mut observed) = healthy_cluster(3);
         observed.alarms = vec![ALARM];
         set_usage(&mut observed, 100, percent);
         assert_eq!(reconcile(&spec, &mut observed, 0), Action::CompactForSpace { revision: 100 });
-        let stuck = decide(&spec, &observed, now() + Duration::from_secs(20));
-        assert_eq!(stuck.action, Action::Wait(Duration::from_secs(3)));
-        assert_eq!(stuck.status.phase, Phase::Degraded);
-        assert!(stuck.why.contains("delete keys"), "{}", stuck.why);
+        let decision = decide(&spec, &observed, now() + Duration::from_secs(20));
+        assert_eq!(decision.action, Action::Wait(Duration::from_secs(3)));
+        assert_eq!(decision.status.phase, Phase::Degraded);
+        assert!(decision.why.contains("delete keys"), "{}", decision.why);
         set_usage(&mut observed, 101, percent);
         assert_eq!(reconcile(&spec, &mut observed, 23), Action::CompactForSpace { revision: 101 });
         set_usage(&mut observed, 101, percent * 7 / 10);
@@ -50,7 +50,7 @@ fn writes_resume_within_seconds_after_keys_are_deleted() {
 
 #[test]
 fn larger_quota_disarms_the_alarm_once_members_apply_it() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 100);
     set_recently_compacted(&mut observed);
@@ -67,14 +67,14 @@ fn larger_quota_disarms_the_alarm_once_members_apply_it() {
 
 #[test]
 fn early_compaction_keeps_the_most_recent_revisions() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     set_usage(&mut observed, 100, 79);
     assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
     set_usage(&mut observed, 200, 80);
     reconcile(&spec, &mut observed, 0);
     set_usage(&mut observed, 300, 85);
     assert!(matches!(reconcile(&spec, &mut observed, 29), Action::Wait(_)));
-    let mut disabled = observed.clone();
+    let mut observed_copy = observed.clone();
     assert_eq!(reconcile(&spec, &mut observed, 30), Action::CompactForSpace { revision: 200 });
     // Most of the data is live, so the next compaction waits until half of the remaining quota is used.
     set_usage(&mut observed, 300, 82);
@@ -86,13 +86,13 @@ fn early_compaction_keeps_the_most_recent_revisions() {
     assert_eq!(reconcile(&spec, &mut observed, 631), Action::CompactForSpace { revision: 500 });
 
     spec.config.compaction.retention = "0".into();
-    reconcile(&spec, &mut disabled, 30);
-    assert!(matches!(reconcile(&spec, &mut disabled, 600), Action::Wait(_)));
+    reconcile(&spec, &mut observed_copy, 30);
+    assert!(matches!(reconcile(&spec, &mut observed_copy, 600), Action::Wait(_)));
 }
 
 #[test]
 fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
-    let (spec, mut observed) = healthy(3);
+    let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![ALARM];
     fail_member(&mut observed, 3);
     observed.members[2].claim = None;
@@ -110,7 +110,7 @@ fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
 
 #[test]
 fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
-    let (mut spec, mut observed) = healthy(3);
+    let (mut spec, mut observed) = healthy_cluster(3);
     spec.history = serde_json::from_value(serde_json::json!({"store": {}})).unwrap();
     set_usage(&mut observed, 200, 85);
     assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
@@ -122,8 +122,8 @@ fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
 }
 
 #[test]
-fn slow_compaction_is_measured_against_the_usage_at_its_start() {
-    let (spec, mut observed) = healthy(3);
+fn disarm_threshold_is_relative_to_the_usage_before_a_slow_compaction() {
+    let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 190);
     let in_flight = IdentityChange::PlanCompaction(Some(100));
@@ -146,7 +146,7 @@ fn learner_is_neither_counted_toward_the_quota_nor_defragmented() {
 
 #[test]
 fn defrag_task_reports_the_size_of_each_member() {
-    let (spec, mut observed) = healthy(1);
+    let (spec, mut observed) = healthy_cluster(1);
     set_usage(&mut observed, 100, 1);
     let mut defrag = task(TaskSpec { defrag: Some(DefragTask {}), ..TaskSpec::default() });
     defrag.status.phase = JobPhase::Running;

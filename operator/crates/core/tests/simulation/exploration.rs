@@ -53,7 +53,7 @@ impl Fault {
             Self::Down(name, steps) => world.sets.get_mut(name).unwrap().down_steps = *steps,
             Self::VolumeLost(name) => return world.lose_volume(name, false),
             Self::VolumeWiped(name) => return world.lose_volume(name, true),
-            Self::StatefulSetDeleted(name) => world.delete_set(name),
+            Self::StatefulSetDeleted(name) => world.delete_stateful_set(name),
             Self::NodeLost(name) => {
                 return world.sets[name].node_lost_at.is_none() && world.lose_node(name);
             }

@@ -66,7 +66,7 @@ fn inject_random_fault(world: &mut World, random: &mut StdRng) {
         5 => {
             world.lose_volume(name, true);
         }
-        6 => world.delete_set(name),
+        6 => world.delete_stateful_set(name),
         7 => {
             if random.random_bool(0.5) {
                 world.upgrade_operator();
@@ -228,21 +228,21 @@ fn learner_on_a_lost_node_is_replaced_after_the_unhealthy_timeout() {
     for has_started in [false, true] {
         let mut world = World::new(3);
         step_until(&mut world, "three voters", 60, |world| world.voters().len() == 3);
-        let before: Vec<_> = world.sets.keys().cloned().collect();
+        let old_members: Vec<_> = world.sets.keys().cloned().collect();
         world.spec.replicas = 5;
         let new_member = |world: &World| {
             let has_data =
                 |name: &str| world.volumes.get(name).is_some_and(|v| v.member_id.is_some());
             let mut names = world.sets.keys();
-            names.find(|name| !before.contains(name) && has_data(name) == has_started).cloned()
+            names.find(|name| !old_members.contains(name) && has_data(name) == has_started).cloned()
         };
         step_until(&mut world, "a new member", 30, |world| new_member(world).is_some());
-        let lost = new_member(&world).unwrap();
-        assert!(world.lose_node(&lost), "failed to inject the node loss");
+        let lost_member = new_member(&world).unwrap();
+        assert!(world.lose_node(&lost_member), "failed to inject the node loss");
         step_until(&mut world, "five voters", 60, |world| {
             world.voters().len() == 5 && world.sets.len() == 5
         });
-        assert!(!world.sets.contains_key(&lost), "the lost member is cleaned up");
+        assert!(!world.sets.contains_key(&lost_member), "the lost member is cleaned up");
     }
 }
 
@@ -293,19 +293,19 @@ fn bad_operator_template_is_retried_with_backoff() {
     let mut world = World::new(3);
     trace_on_panic("a registry outage", &mut world, |world| {
         world.converge();
-        let old = world.hash();
+        let old_hash = world.effective_hash();
         world.upgrade_operator();
         world.bad_generation = Some(world.generation);
         // Seven hours.
         let restarts = (0..7 * 360).filter(|_| matches!(world.step(), Action::Roll { .. })).count();
         assert_eq!(restarts, 2 * 4, "tried immediately, then after 1, 2 and 4 hours");
-        assert_eq!(world.hash(), old);
+        assert_eq!(world.effective_hash(), old_hash);
         world.bad_generation = None;
         for _ in 0..2 * 360 {
             world.step();
         }
         world.converge();
-        assert_ne!(world.hash(), old);
+        assert_ne!(world.effective_hash(), old_hash);
     });
 }
 
@@ -317,15 +317,15 @@ fn rollout_restarts_the_leader_last_after_a_leadership_transfer() {
     }
     let leader = world.leader.unwrap();
     world.generation += 1;
-    let mut rolled = Vec::new();
+    let mut restarts = Vec::new();
     for _ in 0..60 {
         if let Action::Roll { name } = world.step() {
-            rolled.push((name.clone(), world.volumes[&name].member_id.unwrap(), world.leader));
+            restarts.push((name.clone(), world.volumes[&name].member_id.unwrap(), world.leader));
         }
     }
-    assert_eq!(rolled.len(), 3, "each member restarts once");
-    assert_eq!(rolled[2].1, leader, "the old leader is the last one");
-    assert_ne!(rolled[2].2, Some(leader), "leadership was transferred first");
+    assert_eq!(restarts.len(), 3, "each member restarts once");
+    assert_eq!(restarts[2].1, leader, "the old leader is the last one");
+    assert_ne!(restarts[2].2, Some(leader), "leadership was transferred first");
 }
 
 /// Members first accept both protocols, then dial with TLS, and finally reject plaintext.

@@ -126,8 +126,8 @@ impl World {
             Some(identity) => identity.cluster_id.is_some(),
             None => !self.volumes.is_empty(),
         };
-        let good = self.last_good_spec().map(|(_, tls)| tls);
-        let tls = next_tls_mode(good, has_members, self.tls);
+        let last_good_tls_mode = self.last_good_spec().map(|(_, tls)| tls);
+        let tls = next_tls_mode(last_good_tls_mode, has_members, self.tls);
         (self.spec_generation(), tls)
     }
 
@@ -138,7 +138,7 @@ impl World {
     }
 
     /// Returns the hash of the effective template, which after a rollback is the last known good one.
-    pub fn hash(&self) -> String {
+    pub fn effective_hash(&self) -> String {
         match self.identity.as_ref().filter(|_| self.is_rolled_back()) {
             Some(identity) => identity.good_template.clone().unwrap(),
             None => self.desired_hash(),
@@ -411,8 +411,8 @@ impl World {
                 .map(|(name, _)| name.clone())
                 .collect(),
             member_list: has_quorum.then(|| self.member_list.clone()),
-            desired_template_hash: self.hash(),
-            serialized_template: self.hash(),
+            desired_template_hash: self.effective_hash(),
+            serialized_template: self.effective_hash(),
             serialized_spec: self.serialized_spec(),
             generation: i64::try_from(self.spec_generation()).unwrap(),
             rollback: self.is_rolled_back().then(|| ("RolledBack".to_owned(), String::new())),
@@ -421,12 +421,12 @@ impl World {
             next_member_name: format!("c-{:05}", self.next_name),
             previous_status: self.status.clone(),
             restore: self.task.as_ref().and_then(|task| {
-                let desired = task.spec.restore_in_place.as_ref()?;
+                let request = task.spec.restore_in_place.as_ref()?;
                 let record = self.identity.as_ref().and_then(|i| i.restore.as_ref());
                 let has_started = record.is_some_and(|record| record.task == task.name);
                 (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
-                    source: Ok(desired.source.clone().unwrap()),
+                    source: Ok(request.source.clone().unwrap()),
                     test_restore: self.test_restore.clone(),
                     claim_rejection: None,
                     safety_backup: self.safety_backup,
@@ -709,7 +709,7 @@ impl World {
         self.log("only the volumes are left");
     }
 
-    pub fn delete_set(&mut self, name: &str) {
+    pub fn delete_stateful_set(&mut self, name: &str) {
         self.sets.remove(name);
         self.log(&format!("StatefulSet of {name} deleted"));
     }
@@ -785,10 +785,10 @@ impl World {
 
     /// Steps without faults, and asserts that the desired state is reached and stable.
     pub fn converge(&mut self) {
-        let mut idle = 0;
+        let mut idle_steps = 0;
         for _ in 0..CONVERGENCE_STEPS {
-            idle = if self.step_and_check_idle() { idle + 1 } else { 0 };
-            if idle == IDLE_STEPS {
+            idle_steps = if self.step_and_check_idle() { idle_steps + 1 } else { 0 };
+            if idle_steps == IDLE_STEPS {
                 break;
             }
         }
@@ -798,7 +798,7 @@ impl World {
         assert_eq!(self.voters().len(), desired, "wrong number of voters");
         assert_eq!(self.member_list.len(), desired);
         assert_eq!(self.sets.len(), desired);
-        assert!(self.sets.values().all(|set| set.hash == self.hash()));
+        assert!(self.sets.values().all(|set| set.hash == self.effective_hash()));
         assert!(self.is_rolled_back() || self.effective_spec().1 == self.tls);
         assert!(self.task.as_ref().is_none_or(is_finished), "the task has not finished");
     }
