@@ -31,7 +31,7 @@ fi
 as_root() {
     [ "$(id -u)" != 0 ] || { "$@"; return; }
     say "running: sudo $*"
-    # Only a terminal can prompt for a password.
+    # sudo can prompt for a password only on a terminal.
     if [ -t 2 ]; then sudo "$@"; else sudo -n "$@"; fi
 }
 

@@ -218,7 +218,7 @@ async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
 /// Waits until the member responds, even with an error. CNI plugins take a while to apply policies to a new Pod.
 ///
 /// # Errors
-/// Returns the last `CallError` if the member is still unreachable after the timeout. Fail the Job.
+/// Returns the last `CallError` if the member is still unreachable after the timeout. The Job must then fail.
 pub async fn wait_until_reachable(client: &MemberClient) -> Result<(), CallError> {
     let started = tokio::time::Instant::now();
     loop {
@@ -435,7 +435,7 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
 /// made since the cluster was restored from `source`. `None` means that the cluster may start empty.
 ///
 /// # Errors
-/// Fails if the backup store is unreadable, or has a history archive but no backup. Do not start an empty cluster.
+/// Fails if the backup store is unreadable, or has a history archive but no backup. The cluster must not start then.
 pub async fn bootstrap_artifact(
     store: &dyn ObjectStore,
     own_directory: &str,

@@ -245,7 +245,7 @@ impl Applier<'_> {
             }
             let error = match apply(client, &object).await {
                 Ok(written) if is_up_to_date(&serde_json::to_value(&written)?, &object) => continue,
-                // Report the mismatch, or we would silently rewrite the object in every reconciliation.
+                // Report the mismatch. Otherwise, we would silently rewrite the object in every reconciliation.
                 Ok(_) => anyhow!("a mutating webhook is changing what the operator writes"),
                 Err(error) => error.into(),
             };

@@ -359,7 +359,7 @@ async fn load_or_create_ca(
             let (certificate, key) = new_ca(cluster)?;
             let entries = match trust_bundle {
                 None => vec![("ca.crt", certificate), ("ca.key", key)],
-                // As in any rotation, members must trust the new CA before it signs.
+                // As in any rotation, members must trust the new CA before it signs any certificate.
                 Some(bundle) => {
                     vec![("ca.crt", bundle), ("next.crt", certificate), ("next.key", key)]
                 }

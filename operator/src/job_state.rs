@@ -95,8 +95,7 @@ fn agent_termination(pod: &Pod) -> Option<&ContainerStateTerminated> {
 }
 
 /// Whether the agent (the Job's main container) has exited with the given outcome while a sidecar keeps the Pod
-/// running. The sidecars of older
-/// service meshes never exit, so the Job would never finish.
+/// running. The sidecars of older service meshes never exit, so the Job would never finish.
 fn is_kept_running_by_sidecar(pod: &Pod, has_succeeded: bool) -> bool {
     // Don't rely on the Pod's phase: every Pod stays Running briefly after its last container exits.
     let mut containers =
@@ -117,7 +116,8 @@ fn last_message(pods: &[Pod], succeeded: bool) -> Option<String> {
     messages.max().map(|(_, message)| message)
 }
 
-/// Deletes a Job that only a sidecar keeps active. Otherwise it would hold its scratch volume until its deadline.
+/// Deletes a Job that is still active only because of a sidecar. Otherwise it would hold its scratch volume until its
+/// deadline.
 pub(crate) async fn delete_lingering_job(
     client: &Client,
     namespace: &str,

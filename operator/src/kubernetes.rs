@@ -182,7 +182,7 @@ where
         .await
 }
 
-/// Returns a merge patch that sets the fields of `desired`, and deletes those that only `stale` has.
+/// Returns a merge patch that sets the fields of `desired`, and deletes the fields found only in `stale`.
 pub(crate) fn patch_with_deletions<K: Serialize>(desired: &K, stale: &K) -> Value {
     fn add_nulls(patch: &mut Value, stale: &Value) {
         let (Some(patch), Some(stale)) = (patch.as_object_mut(), stale.as_object()) else {

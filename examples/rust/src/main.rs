@@ -65,8 +65,7 @@ async fn main() -> Result<(), Error> {
 }
 
 /// Prints events starting at `revision` until a key is set to `white`. Returns the compact revision if `revision` has
-/// been
-/// compacted.
+/// been compacted.
 async fn watch_from(client: &mut Client, revision: i64) -> Result<Option<i64>, Error> {
     let options = WatchOptions::new().with_prefix().with_start_revision(revision);
     let mut events = client.watch(PREFIX, Some(options)).await?;

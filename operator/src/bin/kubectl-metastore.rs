@@ -32,7 +32,7 @@ const FIELD_MANAGER: &str = "kubectl-metastore";
 const OPERATOR_LABEL: &str = "app.kubernetes.io/name=metastore-operator";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Exit status of an undo that omits selected keys. Matches `metastore-history`.
+/// Exit status of an undo that omits some of the selected keys. Matches `metastore-history`.
 const EXIT_INCOMPLETE: u8 = 3;
 
 /// Show, back up, restore and maintain MetaStore clusters.
@@ -295,7 +295,7 @@ struct Undo {
     /// Also write and delete keys with leases, such as locks.
     #[arg(long)]
     with_leases: bool,
-    /// Also write Kubernetes objects that cannot be checked, usually because they are encrypted.
+    /// Also write Kubernetes objects that the safety checks cannot read, usually because they are encrypted.
     #[arg(long)]
     with_unchecked: bool,
     /// Also change and delete keys, so that all selected keys match the restore point.

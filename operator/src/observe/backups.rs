@@ -50,7 +50,7 @@ pub fn summarize(
     observed.has_schedule = !schedules.is_empty();
     for schedule in schedules {
         let name = schedule.name_any();
-        // A manual backup counts for every schedule.
+        // A manual backup is treated as part of every schedule.
         let counts_for_schedule = |backup: &&MetaStoreBackup| {
             let label = backup.labels().get(names::SCHEDULE_LABEL);
             label.is_none_or(|label| *label == name)

@@ -124,8 +124,8 @@ pub struct ClusterSpec {
     /// Settings for all Pods: members, backups and restores. Mutable; triggers a rolling restart.
     #[serde(default)]
     pub pods: PodsSpec,
-    /// Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses these
-    /// resources and this scratch volume during the restore. Mutable; applies to new Pods.
+    /// Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses `resources`
+    /// and `scratch` during the restore. Mutable; applies to new Pods.
     #[serde(default)]
     pub jobs: JobsSpec,
     /// A partial PodTemplateSpec (`metadata`, `spec`) merged into the members' template, for settings that have no

@@ -127,7 +127,7 @@ pub struct UndoTask {
     /// Also writes and deletes keys attached to leases, such as locks.
     #[serde(default)]
     pub with_leases: bool,
-    /// Also writes Kubernetes objects that cannot be checked, usually because they are encrypted.
+    /// Also writes Kubernetes objects that the safety checks cannot read, usually because they are encrypted.
     #[serde(default)]
     pub with_unchecked: bool,
     /// Also changes and deletes keys to match the restore point exactly. By default, only missing keys are written.
@@ -137,7 +137,7 @@ pub struct UndoTask {
     #[serde(default)]
     pub dry_run: bool,
     /// Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
-    /// were written after the dry run. If unset, only keys written while the task is running are protected.
+    /// were written after the dry run. If unset, it skips only keys that clients write while the task is running.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub planned_at: Option<i64>,

@@ -128,8 +128,7 @@ pub fn root_secret(cluster: &str) -> String {
 pub const OPERATOR_USER: &str = "metastore-operator";
 
 /// The Secret with the operator's own password, so that changes to `root` cannot lock the operator out. The Secret also
-/// holds the last
-/// applied root password, under [`ROOT_PASSWORD_KEY`].
+/// holds the last applied root password, under [`ROOT_PASSWORD_KEY`].
 pub fn operator_secret(cluster: &str) -> String {
     format!("{cluster}-operator")
 }

@@ -82,7 +82,7 @@ pub struct TaskSpec {
 }
 
 impl TaskSpec {
-    /// Whether the task is kept as a record, because it changes data or which cluster is authoritative.
+    /// Whether the task is kept as a record, because it changes data or switches the authoritative cluster.
     pub fn is_exempt_from_ttl(&self) -> bool {
         self.restore_in_place.is_some()
             || self.recover_quorum.is_some()
@@ -220,7 +220,7 @@ pub struct TaskStatus {
     /// When the task finished.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_at: Option<Time>,
-    /// Ready, Reconciling, Stalled and, once finished, Complete. A restore adds Verified after its test restore.
+    /// The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test restore adds Verified.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,

@@ -314,7 +314,7 @@ pub enum IdentityChange {
     Rebalance(Option<String>),
     /// Space reclamation has finished.
     ReclaimFinished,
-    /// All members are serving with the effective spec. This variant does not carry the spec, because actions are
+    /// Mark the effective spec as known good. This variant does not carry the spec, because actions are
     /// logged, and users put secrets in environment variables.
     RecordGoodSpec,
     /// A member stopped serving with this template.

@@ -106,7 +106,7 @@ pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
 }
 
 /// Restores the status of a recreated backup from its annotation. Anyone who creates a backup can set that annotation,
-/// so its Pod settings are ignored. An artifact of another namespace is rejected, because expiry would delete it.
+/// so the Pod settings in it are ignored. An artifact of another namespace is rejected, because expiry would delete it.
 ///
 /// Returns `None` for a renamed copy of a backup, which needs an artifact of its own.
 pub fn recreated_backup_status(

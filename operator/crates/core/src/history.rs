@@ -45,8 +45,8 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
     last.is_none_or(|last| context.has_elapsed(last.0, TEST_RESTORE_INTERVAL))
 }
 
-/// Returns the archive's status, keeping the previous values while no archiver Pod reports. `None` if the spec has no
-/// `history`.
+/// Returns the archive's status, keeping the previous values while there is no report from an archiver Pod. `None` if
+/// the spec has no `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
     // Kubernetes timestamps have a resolution of one second.

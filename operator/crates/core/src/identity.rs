@@ -102,7 +102,7 @@ pub fn change_identity(
             }
             return Identity {
                 seed: seed.clone(),
-                // Unique, because member names are never reused.
+                // The token is unique, because member names are never reused.
                 token: format!("{seed}-{}", now.as_second()),
                 replacements: identity.replacements,
                 started_tasks: identity.started_tasks,

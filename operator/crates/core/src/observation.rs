@@ -47,7 +47,7 @@ pub struct Observation {
     pub identity: Option<Identity>,
     /// Names of shared objects, such as Services and disruption budgets, that differ from the desired state.
     pub stale_objects: Vec<String>,
-    /// The stale objects that do not exist at all.
+    /// The subset of `stale_objects` that do not exist at all.
     pub missing_objects: Vec<String>,
     /// The state of the certificates.
     pub certificates: CertificatesObservation,
@@ -205,7 +205,7 @@ pub struct Identity {
     pub failed_tasks: Vec<String>,
     /// The number of unsuccessful rebalancing attempts, and the time of the last one.
     pub rebalance_attempts: Option<(u32, Timestamp)>,
-    /// The backup that the cluster was bootstrapped from: empty if it started empty, `None` if unknown.
+    /// The backup that the cluster was bootstrapped from: an empty string if there was none, `None` if unknown.
     pub restored_from: Option<String>,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
@@ -398,7 +398,7 @@ pub struct ClaimObservation {
     pub has_default_class: bool,
     /// The member that uses this PVC has run in the peer TLS mode `Required`.
     pub requires_peer_tls: bool,
-    /// The volume's node affinity, if any and known. Only read in a single-member cluster, or while the Pod is
+    /// The volume's node affinity, if any and known. It is fetched only in a single-member cluster, or while the Pod is
     /// unscheduled or on a cordoned node.
     pub node_affinity: Option<NodeSelector>,
     /// Its volume is permanently lost.

@@ -101,7 +101,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
                 || (is_still_failing && FAILING_STATES.contains(&previous.state))
         })
         .and_then(|previous| previous.since.clone())
-        // Restart the timer if the clock has jumped back.
+        // Reset `since` if the clock has jumped back.
         .filter(|since| since.0 <= context.now)
         .or(Some(Time(truncate_to_seconds(context.now))));
     let role = match (response, listed) {

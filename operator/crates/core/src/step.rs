@@ -43,7 +43,7 @@ pub(crate) struct Context<'a> {
     pub(crate) spec: &'a ClusterSpec,
     pub(crate) observed: &'a Observation,
     /// Empty until the cluster has an identity ConfigMap (the operator's persistent state). Rules after
-    /// `bootstrap_cluster` only run once that ConfigMap exists.
+    /// `bootstrap_cluster` run only if that ConfigMap exists.
     pub(crate) identity: &'a Identity,
     pub(crate) now: Timestamp,
     pub(crate) health: ClusterHealth,

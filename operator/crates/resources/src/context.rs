@@ -248,7 +248,7 @@ impl Cluster<'_> {
     /// Metadata for objects that outlive the cluster object: PVCs, passwords, CAs and the identity ConfigMap.
     ///
     /// GitOps tools prune ownerless objects that carry the `app.kubernetes.io/instance` label, so this omits that label
-    /// and also tell Argo CD not to prune.
+    /// and also tells Argo CD not to prune.
     pub fn retained_metadata(&self, name: &str) -> ObjectMeta {
         let mut labels = self.labels();
         labels.remove("app.kubernetes.io/instance");

@@ -79,7 +79,7 @@ pub fn stateful_set(
     let spec = StatefulSetSpec {
         replicas: Some(replicas),
         service_name: Some(names::peer_service(cluster.name)),
-        // With OrderedReady, a Pod that never becomes ready would block the rollout of a fixed template.
+        // With OrderedReady, a Pod that never becomes ready would block the rollout of a corrected template.
         pod_management_policy: Some("Parallel".into()),
         update_strategy: Some(StatefulSetUpdateStrategy {
             type_: Some("RollingUpdate".into()),

@@ -143,7 +143,7 @@ impl PodAccess {
         }
     }
 
-    /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `history` is `<namespace>/<cluster>`.
+    /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is `<namespace>/<cluster>`.
     pub(crate) fn add_history(&mut self, flag: &str, store: &BackupStore, namespaced_name: &str) {
         let (root, prefix) = if let Some(s3) = &store.s3 {
             self.set_env("AWS_ENDPOINT", &s3.endpoint);

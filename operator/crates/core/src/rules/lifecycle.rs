@@ -32,8 +32,8 @@ pub(crate) fn delete(context: &Context<'_>) -> Option<Step> {
     })
 }
 
-/// Blocks all changes while the cluster is paused or its spec is rejected. Certificates are still renewed, or members
-/// would lose contact with each other and with clients.
+/// Blocks all changes while the cluster is paused or its spec is rejected. Certificates are still renewed, because
+/// otherwise members would lose contact with each other and with clients.
 pub(crate) fn pause(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let why = if context.spec.paused || observed.is_paused_by_annotation {
@@ -73,8 +73,8 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let reset_hash = format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
     let restarted = members.find(|member| member.template_hash == reset_hash);
-    // While the only member is restarting, logins only get connection errors, so assume that the operator is still
-    // locked out.
+    // While a single-member cluster is restarting, logins fail with connection errors, so assume that the operator is
+    // still locked out.
     let is_starting = |member: &MemberObservation| {
         let started_at = member.pod.as_ref().and_then(|pod| pod.started_at);
         let started_at = started_at.max(member.template_applied_at);

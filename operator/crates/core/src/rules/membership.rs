@@ -201,7 +201,7 @@ pub(crate) fn promote_learner(context: &Context<'_>) -> Option<Step> {
                 let action = Action::Promote { id: learner.id, name };
                 Step::act(action, "the learner has caught up: promoting it")
             }
-            // Replacing a voter must not wait for a learner that may never respond.
+            // A voter is down, and replacing it must not wait for a learner that may never respond.
             None if context.health == ClusterHealth::Degraded => return None,
             None => {
                 let why = with_down_reason(context, "the learner is not ready", member);

@@ -21,7 +21,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let survivor = context.identity.survivor.as_ref()?;
     let finish = || {
-        // Finish the task first: an unfinished task would force another recovery when the only member restarts.
+        // Finish the task first: an unfinished task would force another recovery when the survivor restarts.
         let result = format!("{survivor} is serving; scaling back up");
         let clear = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
         let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
@@ -140,7 +140,7 @@ fn finish_survivor_task(
     Some(Action::finish_task(&task.name, phase, result))
 }
 
-/// Recreates the StatefulSet of a member that only has its volume left, or retires the volume if the member was
+/// Recreates the StatefulSet of a member whose volume still exists, or retires the volume if the member was
 /// removed. If the member list is unavailable, the StatefulSet is recreated, because that may restore the quorum.
 pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;

@@ -183,7 +183,7 @@ fn is_in_setup(pod: &PodObservation) -> bool {
     reasons.any(|reason| waiting_reason.starts_with(reason))
 }
 
-/// Whether all Pods are current and all members have caught up, so that one can restart.
+/// Whether all Pods match their StatefulSets and all members have caught up, so that one can restart.
 fn can_restart_one_member(observed: &Observation) -> bool {
     let voters = voters(observed).len();
     let is_steady =

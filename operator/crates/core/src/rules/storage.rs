@@ -16,7 +16,7 @@ use crate::step::{Context, Scope, Step};
 const DEFRAGMENT_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum time between two compactions of a full store.
 const RECOMPACT_INTERVAL: Duration = Duration::from_secs(5);
-/// Quota usage at which the keyspace is compacted early, regardless of its retention.
+/// Quota usage at which the keyspace is compacted early, regardless of the configured retention.
 const COMPACT_AT_PERCENT: u64 = 80;
 /// Quota usage below which the alarm is disarmed.
 const DISARM_BELOW_PERCENT: u64 = 95;
@@ -29,7 +29,7 @@ const GROWTH_UNIT_BYTES: u64 = 1 << 20;
 /// alarm raised.
 pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
     let percent = |response: &ProbeResponse| {
-        // A raised quota only takes effect once the member has restarted with it.
+        // A higher quota takes effect only after the member has restarted with it.
         let quota_bytes = match u64::try_from(response.db_quota_bytes) {
             Ok(0) | Err(_) => observed.quota_bytes,
             Ok(reported) => reported.min(observed.quota_bytes),
@@ -134,7 +134,7 @@ pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
     context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::Nothing, why))
 }
 
-/// Expands one volume of a store that is full of live data.
+/// Expands one member's volume when the store is full of live data.
 ///
 /// `expand_undersized_volume` then expands the others, and `restart_outdated_member` raises the quota. The next
 /// expansion waits until both have finished.

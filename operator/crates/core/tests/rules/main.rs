@@ -1378,7 +1378,7 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
     assert_eq!(final_phase(&spec, &observed), Some(JobPhase::Failed));
 }
 
-/// Automatic replacement may be disabled or rate-limited.
+/// Users need this task when automatic replacement is disabled or rate-limited.
 #[test]
 fn task_replaces_an_unhealthy_member() {
     let (mut spec, mut observed) = healthy_cluster(3);
@@ -1763,7 +1763,7 @@ fn quota_increase_waits_for_volume_expansion() {
         (Some("8Gi"), None, 10, Some("8Gi")),
         (Some("8Gi"), None, 50, None),
         (Some("8Gi"), Some("2Gi"), 10, Some("2Gi")),
-        // Another member has a smaller volume.
+        // The smallest volume is too small even for the previous quota.
         (Some("8Gi"), Some("40Gi"), 5, None),
         (None, Some("40Gi"), 10, None),
     ] {

@@ -189,7 +189,7 @@ fn in_place_restore_succeeds_from_any_state() {
     });
 }
 
-/// Only the volumes and the spec are left. The spec may require peer TLS that the members did not have.
+/// Only the volumes and the spec are left. The spec requires peer TLS, even if the members ran without it.
 #[test]
 fn cluster_recovers_from_volumes_alone() {
     for_each_seed(RUNS / 4, &[1, 3, 5], |world, random| {

@@ -226,7 +226,8 @@ impl World {
         sets.any(|(name, set)| self.serving_id(name) == Some(id) && self.can_reach_peers(id, set))
     }
 
-    /// Whether the member and its peers accept each other's URL schemes. A member with certificates can dial both.
+    /// Whether the member and its peers accept each other's URL schemes. A member with certificates can dial http and
+    /// https.
     fn can_reach_peers(&self, id: u64, set: &StatefulSet) -> bool {
         let is_tls = |listed: &ListedMember| listed.peer_urls[0].starts_with("https");
         let schemes = set.pod_hash.rsplit('-').next().unwrap();
