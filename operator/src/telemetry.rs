@@ -106,13 +106,13 @@ impl Telemetry {
         self.actions.with_label_values(&[action, outcome(succeeded)]).inc();
     }
 
-    /// Updates a cluster's metrics. `is_scraped` says whether it has a PodMonitor.
+    /// Updates a cluster's metrics. `has_pod_monitor` says whether it has a PodMonitor.
     pub fn record_cluster(
         &self,
         namespace: &str,
         cluster: &str,
         status: &ClusterStatus,
-        is_scraped: bool,
+        has_pod_monitor: bool,
     ) {
         let has_reason = |reason| status.conditions.iter().any(|c| c.reason == reason);
         if has_reason(reasons::HIBERNATED) {
@@ -124,7 +124,7 @@ impl Telemetry {
         for (gauge, value) in [
             (&self.archive_behind, Some(has_reason(reasons::HISTORY_BEHIND).into())),
             (&self.last_backup, recovery_point.map(|time| time.0.as_second())),
-            (&self.expected_targets, is_scraped.then_some(status.replicas.into())),
+            (&self.expected_targets, has_pod_monitor.then_some(status.replicas.into())),
         ] {
             match value {
                 Some(value) => gauge.with_label_values(&[namespace, cluster]).set(value),

@@ -121,10 +121,10 @@ pub async fn sync_users(
         let created_at = user.creation_timestamp().map(|time| time.0);
         (created_at, user.name_any())
     });
-    let mut managed = BTreeSet::new();
+    let mut managed_names = BTreeSet::new();
     for user in &users {
         let name = user.login_name();
-        let outcome = if managed.insert(name.clone()) {
+        let outcome = if managed_names.insert(name.clone()) {
             sync_user(context, user, cluster_id, client).await
         } else {
             let message = format!("an older MetaStoreUser already manages the user {name}");
@@ -142,7 +142,7 @@ pub async fn sync_users(
     }
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);
-        if let Some(name) = name.filter(|name| !managed.contains(*name)) {
+        if let Some(name) = name.filter(|name| !managed_names.contains(*name)) {
             tracing::info!(namespace, cluster = cluster_name, user = name, "removing a user");
             client.remove_user(name).await?;
         }

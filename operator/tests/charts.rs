@@ -318,8 +318,8 @@ fn unknown_values_are_rejected_at_every_level() {
         let mut objects = vec![String::new()];
         collect_paths(&values(chart), "", true, &mut objects);
         for object in objects {
-            let first = object.split('.').next().unwrap();
-            if PASSTHROUGH_VALUES.contains(&first) {
+            let top_level_key = object.split('.').next().unwrap();
+            if PASSTHROUGH_VALUES.contains(&top_level_key) {
                 continue;
             }
             let path = format!("{object}.nonsense");
@@ -414,9 +414,9 @@ fn alerts_link_to_existing_runbooks() {
     let alerts = rules.lines().filter_map(|line| line.split_once("- alert: "));
     for (_, alert) in alerts {
         // Another test checks the runbooks of member alerts.
-        let is_explained = page.contains(&format!("`{alert}`"))
+        let has_runbook = page.contains(&format!("`{alert}`"))
             || member_rules.contains(&format!("- alert: {alert}\n"));
-        assert!(is_explained, "{alert} has no runbook");
+        assert!(has_runbook, "{alert} has no runbook");
     }
 }
 

@@ -128,7 +128,7 @@ fn rotation_requested_during_a_rotation_runs_afterwards() {
 fn ca_rotates_in_three_steps_with_delays() {
     let later = |hours: i64| Timestamp::now() + jiff::SignedDuration::from_hours(hours);
     with_cluster(1, |cluster| {
-        let first = test_ca(cluster);
+        let original_ca = test_ca(cluster);
         // Each step round-trips the CA through its Secret.
         let step = |before: &CertificateAuthority, step: RotationStep, hours: i64| {
             let after = before.after_step(step, cluster).unwrap();
@@ -138,37 +138,37 @@ fn ca_rotates_in_three_steps_with_delays() {
             secret["metadata"]["resourceVersion"].take();
             CertificateAuthority::read(&serde_json::from_value(secret).unwrap()).unwrap()
         };
-        assert_eq!(first.next_step(cluster, later(0)), Some(RotationStep::TrustNew));
-        let old_leaf = leaf_secret(&first);
-        assert!(first.is_leaf_current(&old_leaf));
+        assert_eq!(original_ca.next_step(cluster, later(0)), Some(RotationStep::TrustNew));
+        let old_leaf = leaf_secret(&original_ca);
+        assert!(original_ca.is_leaf_current(&old_leaf));
 
-        let trusting_both = step(&first, RotationStep::TrustNew, 0);
+        let trusting_both = step(&original_ca, RotationStep::TrustNew, 0);
         assert_eq!(trusting_both.next_step(cluster, later(0)), None);
         assert_eq!(trusting_both.next_step(cluster, later(2)), Some(RotationStep::SignWithNew));
         // The signer is unchanged but the trust bundle has grown, so the Secret must be rewritten.
-        assert_eq!(trusting_both.current, first.current);
+        assert_eq!(trusting_both.current, original_ca.current);
         assert!(!trusting_both.is_leaf_current(&old_leaf));
         assert_eq!(trusting_both.trust_bundle().matches("BEGIN CERTIFICATE").count(), 2);
 
-        let switched = step(&trusting_both, RotationStep::SignWithNew, 2);
-        assert_eq!(switched.next_step(cluster, later(2)), None);
-        assert_eq!(switched.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
-        assert_ne!(switched.current, first.current);
-        assert!(!switched.is_leaf_current(&leaf_secret(&trusting_both)), "signed by the old CA");
+        let new_signer = step(&trusting_both, RotationStep::SignWithNew, 2);
+        assert_eq!(new_signer.next_step(cluster, later(2)), None);
+        assert_eq!(new_signer.next_step(cluster, later(4)), Some(RotationStep::DistrustOld));
+        assert_ne!(new_signer.current, original_ca.current);
+        assert!(!new_signer.is_leaf_current(&leaf_secret(&trusting_both)), "signed by the old CA");
         let trust_bundle = trusting_both.trust_bundle();
-        assert!(trust_bundle.contains(&switched.current.0), "the new CA was already trusted");
-        assert!(switched.trust_bundle().contains(&first.current.0));
+        assert!(trust_bundle.contains(&new_signer.current.0), "the new CA was already trusted");
+        assert!(new_signer.trust_bundle().contains(&original_ca.current.0));
 
-        let done = step(&switched, RotationStep::DistrustOld, 4);
-        assert_eq!(done.trust_bundle(), switched.current.0);
+        let rotated_ca = step(&new_signer, RotationStep::DistrustOld, 4);
+        assert_eq!(rotated_ca.trust_bundle(), new_signer.current.0);
         assert_eq!(
-            done.next_step(cluster, later(100)),
+            rotated_ca.next_step(cluster, later(100)),
             None,
             "a requested rotation runs only once"
         );
         // The CA also rotates automatically before it expires.
         let nine_years = 9 * 366 * 24;
-        assert_eq!(done.next_step(cluster, later(nine_years)), Some(RotationStep::TrustNew));
+        assert_eq!(rotated_ca.next_step(cluster, later(nine_years)), Some(RotationStep::TrustNew));
     });
 }
 
@@ -183,18 +183,18 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
     });
     with_cluster(0, |cluster| {
         let cluster = Cluster { spec: &spec, ..cluster.clone() };
-        let other = test_ca(&cluster);
-        let mut secret = leaf_secret(&other);
+        let other_ca = test_ca(&cluster);
+        let mut secret = leaf_secret(&other_ca);
         let leaf = leaf(&["c.n.svc"]);
         let needs_issuing = |secret: &Secret, ca: &CertificateAuthority| {
             leaf.needs_issuing(Some(secret), Some(ca), later(0), later(30))
         };
         // The initial state of the CA when members already have certificates.
         let trusting_both = CertificateAuthority {
-            current: (other.current.0.clone(), String::new()),
+            current: (other_ca.current.0.clone(), String::new()),
             next: Some(new_ca(&cluster).unwrap()),
             last_step_at: Some(later(0)),
-            ..other.clone()
+            ..other_ca.clone()
         };
         assert!(needs_issuing(&secret, &trusting_both), "the trust bundle lacks the new CA");
         let trust_bundle = ByteString(trusting_both.trust_bundle().into_bytes());
@@ -203,10 +203,10 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
         assert_eq!(trusting_both.next_step(&cluster, later(5)), None);
         assert_eq!(trusting_both.next_step(&cluster, later(11)), Some(RotationStep::SignWithNew));
 
-        let switched = trusting_both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
-        assert!(needs_issuing(&secret, &switched), "the new CA must reissue the certificate");
-        assert!(switched.trust_bundle().contains(&other.current.0));
-        assert!(!needs_issuing(&leaf_secret(&switched), &switched));
+        let new_signer = trusting_both.after_step(RotationStep::SignWithNew, &cluster).unwrap();
+        assert!(needs_issuing(&secret, &new_signer), "the new CA must reissue the certificate");
+        assert!(new_signer.trust_bundle().contains(&other_ca.current.0));
+        assert!(!needs_issuing(&leaf_secret(&new_signer), &new_signer));
     });
 }
 
@@ -215,18 +215,18 @@ fn members_trust_the_operator_ca_before_it_replaces_another_issuer() {
 #[test]
 fn untrusted_ca_is_rotated_before_signing() {
     with_cluster(0, |cluster| {
-        let (former, other) = (test_ca(cluster), test_ca(cluster));
+        let (former, other_ca) = (test_ca(cluster), test_ca(cluster));
         let rotate_for_bundle = |trust_bundle: Option<String>| {
             former.rotate_if_untrusted(trust_bundle, cluster).unwrap()
         };
         assert_eq!(rotate_for_bundle(None), None);
-        assert_eq!(rotate_for_bundle(Some(other.trust_bundle() + &former.trust_bundle())), None);
-        let successor = rotate_for_bundle(Some(other.trust_bundle())).unwrap();
-        assert!(successor.trust_bundle().contains(&other.current.0));
+        assert_eq!(rotate_for_bundle(Some(other_ca.trust_bundle() + &former.trust_bundle())), None);
+        let successor = rotate_for_bundle(Some(other_ca.trust_bundle())).unwrap();
+        assert!(successor.trust_bundle().contains(&other_ca.current.0));
         assert!(!successor.has_signing_key());
         // The operator repeats the call if it crashes before writing the certificates. That must not start a second
         // rotation.
-        let again = successor.rotate_if_untrusted(Some(other.trust_bundle()), cluster);
+        let again = successor.rotate_if_untrusted(Some(other_ca.trust_bundle()), cluster);
         assert_eq!(again.unwrap(), None);
     });
 }

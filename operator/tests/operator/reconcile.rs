@@ -67,7 +67,7 @@ struct World {
     /// A user whose logins time out on all members.
     failing_login: Option<&'static str>,
     /// A member that is repairing its storage, so its status is available only through its peers.
-    repairing: Option<u64>,
+    repairing_member: Option<u64>,
     /// The reasons of the recorded Events.
     events: Vec<String>,
 }
@@ -381,14 +381,14 @@ impl World {
 
     /// Sets the IP address and readiness of each Pod.
     fn update_pod_statuses(&mut self) {
-        let Self { objects, state, running, repairing, .. } = self;
+        let Self { objects, state, running, repairing_member, .. } = self;
         for (path, pod) in objects {
             let Some(name) = path.strip_prefix("pods/") else {
                 continue;
             };
             let member = running.get(name);
-            let ready =
-                member.is_some_and(|member| Some(member.id) != *repairing) && state.leader != 0;
+            let ready = member.is_some_and(|member| Some(member.id) != *repairing_member)
+                && state.leader != 0;
             pod["status"] = json!({
                 "phase": "Running",
                 "startTime": "2026-01-01T00:00:00Z",
@@ -415,7 +415,7 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
         faults.next(request.method().as_str(), request.uri().path())
     };
     match fault {
-        Some(Fault::Reject(code)) => return failure(code),
+        Some(Fault::Reject(code)) => return error_response(code),
         Some(Fault::Disconnect) => return drop_connection(),
         Some(Fault::Hang) => std::future::pending().await,
         None | Some(Fault::FailAfterCommit(_)) => {}
@@ -423,12 +423,12 @@ async fn serve(State(server): State<Arc<Server>>, request: Request) -> Response 
     let response = handle(&server, request).await;
     match fault {
         Some(Fault::FailAfterCommit(0)) => drop_connection(),
-        Some(Fault::FailAfterCommit(code)) => failure(code),
+        Some(Fault::FailAfterCommit(code)) => error_response(code),
         _ => response,
     }
 }
 
-fn failure(code: u16) -> Response {
+fn error_response(code: u16) -> Response {
     let reason = match code {
         404 => "NotFound",
         409 => "Conflict",
@@ -473,7 +473,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
         return axum::Json(body).into_response();
     }
     let or_not_found = |object: Option<Value>| {
-        object.map_or_else(|| failure(404), |object| axum::Json(object).into_response())
+        object.map_or_else(|| error_response(404), |object| axum::Json(object).into_response())
     };
     if parts.method == Method::GET {
         let Some(name) = segments.get(1) else {
@@ -485,7 +485,7 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let name = segments.get(1).copied().or(body["metadata"]["name"].as_str());
     let path = format!("{}/{}", segments[0], name.unwrap());
     if parts.method == Method::POST && server.world.lock().objects.contains_key(&path) {
-        return failure(409);
+        return error_response(409);
     }
     let (object, change) = server.write(&parts.method, &path, segments.len() > 2, &body);
     if let Some(change) = change
@@ -664,20 +664,20 @@ async fn flapping_pod_status_does_not_starve_actions() {
     let hash = |harness: &Harness| {
         harness.get(&set)["metadata"]["annotations"][names::TEMPLATE_HASH_ANNOTATION].clone()
     };
-    let old = hash(&harness);
+    let old_hash = hash(&harness);
     let objects = harness.world().objects.clone();
-    let flapping = Server {
+    let flapping_server = Server {
         crash_policy: Mutex::new(CrashPolicy::AfterEachWrite),
         has_flapping_pod: true,
         ..Server::default()
     };
-    let harness = Harness::new(flapping).await;
+    let harness = Harness::new(flapping_server).await;
     harness.world().objects = objects;
     harness.insert("pods/c-seed-0", pod);
     harness.spec()["config"]["logLevel"] = json!("warn");
     for _ in 0..MAX_PASSES {
         harness.pass().await;
-        if hash(&harness) != old {
+        if hash(&harness) != old_hash {
             return;
         }
     }
@@ -686,7 +686,7 @@ async fn flapping_pod_status_does_not_starve_actions() {
 
 #[test]
 fn counter_only_status_changes_are_written_once_a_minute() {
-    let member = |revision: i64, name: &str| ClusterStatus {
+    let status = |revision: i64, name: &str| ClusterStatus {
         members: vec![MemberStatus {
             name: name.into(),
             revision: Some(revision),
@@ -694,10 +694,10 @@ fn counter_only_status_changes_are_written_once_a_minute() {
         }],
         ..ClusterStatus::default()
     };
-    let first = member(1, "a");
+    let first = status(1, "a");
     assert_eq!(StatusChange::between(&first, &first), StatusChange::Unchanged);
-    assert_eq!(StatusChange::between(&first, &member(2, "a")), StatusChange::CountersOnly);
-    assert_eq!(StatusChange::between(&first, &member(1, "b")), StatusChange::Significant);
+    assert_eq!(StatusChange::between(&first, &status(2, "a")), StatusChange::CountersOnly);
+    assert_eq!(StatusChange::between(&first, &status(1, "b")), StatusChange::Significant);
     // `direct_writes` grows whenever a client writes to the source etcd without going through MetaStore.
     let mirroring = |direct_writes: i64, message: Option<&str>| ClusterStatus {
         mirror: Some(MirrorStatus {

@@ -145,8 +145,8 @@ fn server_side_defaults_do_not_count_as_drift() {
     assert!(is_superset(&found, &desired));
     let other = json!({"spec": {"ports": [{"port": 2, "protocol": "TCP"}], "clusterIP": "None"}});
     assert!(!is_superset(&other, &desired));
-    let more = json!({"spec": {"ports": [{"port": 1}, {"port": 2}], "clusterIP": "None"}});
-    assert!(!is_superset(&more, &desired));
+    let extra_port = json!({"spec": {"ports": [{"port": 1}, {"port": 2}], "clusterIP": "None"}});
+    assert!(!is_superset(&extra_port, &desired));
 }
 
 #[test]

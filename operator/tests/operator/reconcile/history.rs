@@ -95,9 +95,9 @@ async fn plugin_applies_an_undo_plan_only_after_confirmation() {
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--dry-run", "--at=2h"], "")
         .await
         .unwrap();
-    let at =
+    let restore_point_of =
         |path: &String| harness.get(path)["spec"]["undo"]["at"].as_str()?.parse::<Timestamp>().ok();
-    let restore_point = harness.paths("metastoretasks").iter().find_map(at).unwrap();
+    let restore_point = harness.paths("metastoretasks").iter().find_map(restore_point_of).unwrap();
     assert_eq!(Timestamp::now().duration_since(restore_point).as_hours(), 2);
     plugin_with_input(&harness, &["undo", "c", "prefix=a", "--exact"], "yes\n").await.unwrap();
     let [undo] = applied_undos().try_into().unwrap();

@@ -303,15 +303,15 @@ async fn lifecycle_survives_a_crash_after_any_single_write() {
     for scenario in LIFECYCLE {
         let harness = checkpoint.start(FaultInjector::default()).await;
         scenario.begin(&harness);
-        let mut passes = Vec::new();
-        let save_checkpoint = |changes| passes.push((changes, Checkpoint::capture(&harness)));
+        let mut checkpoints = Vec::new();
+        let save_checkpoint = |changes| checkpoints.push((changes, Checkpoint::capture(&harness)));
         scenario.run_with(&harness, "no faults", save_checkpoint).await;
         let changes = harness.server.changes.lock().clone();
         let is_in_shard = |(index, _): &(usize, &String)| *index as u64 % shards == shard;
         futures::stream::iter(changes.iter().enumerate().filter(is_in_shard))
             .for_each_concurrent(CONCURRENT_RUNS, |(index, call)| {
                 // The passes before the crash are deterministic, so resume from a checkpoint.
-                let mut before = passes.iter().rev();
+                let mut before = checkpoints.iter().rev();
                 let (offset, checkpoint) = before.find(|(offset, _)| *offset <= index).unwrap();
                 async move {
                     let harness = checkpoint.start(FaultInjector::default()).await;
@@ -399,13 +399,13 @@ async fn long_running_call_is_sent_once_and_polled() {
         assert!(harness.pass().await);
     }
     assert_eq!(*harness.server.hanging_calls.lock(), 1);
-    let lost = follower(&harness.world());
-    harness.world().lose_volume(lost);
+    let lost_member = follower(&harness.world());
+    harness.world().lose_volume(lost_member);
     for _ in 0..MAX_PASSES {
         harness.pass().await;
         let world = harness.world();
         let mut members = world.state.members.iter();
-        if has_voters(&world, 3) && members.all(|member| member.id != lost) {
+        if has_voters(&world, 3) && members.all(|member| member.id != lost_member) {
             return;
         }
     }
@@ -451,7 +451,7 @@ async fn storage_repair_is_observed_via_peers_and_reported_once() {
     let harness = three_member_cluster().await;
     {
         let mut world = harness.world();
-        world.repairing = Some(follower(&world));
+        world.repairing_member = Some(follower(&world));
         world.events.clear();
     }
     harness.settle().await;
@@ -459,7 +459,7 @@ async fn storage_repair_is_observed_via_peers_and_reported_once() {
     let repairing = members.as_array().unwrap().iter().filter(|m| m["state"] == "Repairing");
     assert_eq!(repairing.count(), 1, "{members}");
     assert!(condition_is(&harness.world(), "StorageHealthy", "False"));
-    harness.world().repairing = None;
+    harness.world().repairing_member = None;
     harness.settle().await;
     let world = harness.world();
     assert!(condition_is(&world, "StorageHealthy", "True"));

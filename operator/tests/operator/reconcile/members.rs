@@ -94,7 +94,7 @@ impl Drop for RunningMember {
 /// A pool of 250 loopback addresses for one test, allocated round-robin.
 pub(super) struct Addresses {
     network: [u8; 2],
-    last: u8,
+    last_octet: u8,
     pub(super) port: u16,
 }
 
@@ -102,12 +102,12 @@ impl Default for Addresses {
     fn default() -> Self {
         static LAST: AtomicU16 = AtomicU16::new(0);
         let network = LAST.fetch_add(1, Ordering::Relaxed) % 50_000;
-        let any = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         Self {
             // Avoids 127.0.x.x and 127.77.x.x, which other tests use.
             network: [100 + u8::try_from(network / 256 % 150).unwrap(), network.to_be_bytes()[1]],
-            last: 0,
-            port: any.local_addr().unwrap().port(),
+            last_octet: 0,
+            port: listener.local_addr().unwrap().port(),
         }
     }
 }
@@ -115,9 +115,9 @@ impl Default for Addresses {
 impl Addresses {
     fn listen(&mut self) -> std::net::TcpListener {
         for _ in 0..u8::MAX {
-            self.last = self.last % 250 + 1;
+            self.last_octet = self.last_octet % 250 + 1;
             let [a, b] = self.network;
-            let address = SocketAddr::from((Ipv4Addr::new(127, a, b, self.last), self.port));
+            let address = SocketAddr::from((Ipv4Addr::new(127, a, b, self.last_octet), self.port));
             if let Ok(listener) = std::net::TcpListener::bind(address) {
                 listener.set_nonblocking(true).unwrap();
                 return listener;
@@ -154,7 +154,7 @@ async fn serve(
         if !world.running.values().any(|m| m.id == id && m.address == address) {
             return grpc_error((Code::Unavailable, "the member has exited"));
         }
-        if world.repairing == Some(id) {
+        if world.repairing_member == Some(id) {
             return grpc_error((Code::Unavailable, "the client port is closed"));
         }
         if world.failing_rpc == Some(method.as_str()) {
@@ -216,10 +216,10 @@ impl World {
 
     /// Starts a member on a volume: it resumes from its data, or else bootstraps or joins as configured.
     pub(super) fn start_on_volume(&mut self, name: &str, claim: &str, config: &str) -> Option<u64> {
-        let is_listed =
+        let is_member =
             |state: &ClusterState, id: u64| state.members.iter().any(|member| member.id == id);
         if let Some(id) = self.state.volumes.get(claim).copied() {
-            return is_listed(&self.state, id).then_some(id);
+            return is_member(&self.state, id).then_some(id);
         }
         let state = &mut self.state;
         if config.contains("initial-cluster-state: \"new\"") {
@@ -302,7 +302,7 @@ impl World {
         match method {
             "Status" => match decode::<pb::StatusRequest>(body).member {
                 0 => Ok(self.status(id).encode_to_vec()),
-                other if self.repairing == Some(other) => {
+                other if self.repairing_member == Some(other) => {
                     let errors = vec![format!("{REPAIRING}: catching up with a leader")];
                     Ok(pb::StatusResponse { errors, ..self.status(other) }.encode_to_vec())
                 }

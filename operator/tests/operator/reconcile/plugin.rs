@@ -60,7 +60,7 @@ async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::
 #[tokio::test]
 async fn restart_rolls_each_member_once_and_the_leader_last() {
     let harness = three_member_cluster().await;
-    let leader = {
+    let leader_restart = {
         let state = &harness.world().state;
         let mut members = state.members.iter();
         let leader = members.find(|member| member.id == state.leader).unwrap();
@@ -74,7 +74,7 @@ async fn restart_rolls_each_member_once_and_the_leader_last() {
     let restarts = restarts.filter(|change| change.starts_with("PATCH statefulsets/"));
     let restarts: Vec<_> = restarts.collect();
     assert_eq!(restarts.len(), 3, "{changes:#?}");
-    assert_eq!(restarts[2], &leader, "{changes:#?}");
+    assert_eq!(restarts[2], &leader_restart, "{changes:#?}");
     let is_transfer = |change: &String| change.starts_with("MoveLeader");
     assert!(changes.iter().any(is_transfer), "{changes:#?}");
 }

@@ -29,8 +29,8 @@ async fn cluster_with_auth() -> Harness {
     let harness = three_member_cluster().await;
     harness.spec()["auth"] = json!({"enabled": true});
     converge(&harness, "enable auth", |world| {
-        let stored = world.object("secrets/c-operator");
-        world.state.auth.is_enabled && stored["data"]["rootPassword"].is_string()
+        let operator_secret = world.object("secrets/c-operator");
+        world.state.auth.is_enabled && operator_secret["data"]["rootPassword"].is_string()
     })
     .await;
     harness
@@ -275,8 +275,8 @@ async fn members_are_managed_while_the_user_provided_secret_is_missing() {
     harness.spec()["auth"]["rootSecretRef"] = json!({"name": "own"});
     converge(&harness, "a user-provided Secret", |world| {
         let identity = world.object("configmaps/c-identity");
-        let good = identity["data"]["goodSpec"].as_str().unwrap_or_default();
-        good.contains("rootSecretRef")
+        let good_spec = identity["data"]["goodSpec"].as_str().unwrap_or_default();
+        good_spec.contains("rootSecretRef")
     })
     .await;
     harness.world().objects.remove("secrets/own");
@@ -377,8 +377,8 @@ fn delete_cluster_with_data(world: &mut World) {
 #[tokio::test]
 async fn only_operator_owned_secrets_are_deleted_with_the_data() {
     let harness = cluster_with_auth().await;
-    let stored = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
-    harness.insert("secrets/c-ca", stored);
+    let unmanaged_ca = json!({"metadata": {"name": "c-ca"}, "data": {"tls.key": "eA=="}});
+    harness.insert("secrets/c-ca", unmanaged_ca);
     delete_cluster_with_data(&mut harness.world());
     harness.settle().await;
     assert_eq!(harness.paths("persistentvolumeclaims"), Vec::<String>::new());
@@ -506,7 +506,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
 }
 
 #[tokio::test]
-async fn restore_keeps_the_members_until_its_volume_can_be_created() {
+async fn restore_keeps_the_old_members_until_the_new_volume_can_be_created() {
     let harness = three_member_cluster().await;
     let members = harness.paths("statefulsets");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/persistentvolumeclaims/", 403));
@@ -588,8 +588,8 @@ async fn wrong_operator_registry_is_rolled_back_without_losing_volumes() {
     };
     converge(&harness, "an operator with a wrong registry", is_rolled_back).await;
     assert_eq!(harness.paths("persistentvolumeclaims"), claims);
-    let fixed = new_operator("b", "0.1.0", harness.client.clone(), harness.client_port);
-    harness.context = fixed.await;
+    let fixed_operator = new_operator("b", "0.1.0", harness.client.clone(), harness.client_port);
+    harness.context = fixed_operator.await;
     converge(&harness, "the registry is fixed", |world| {
         world.all("pods").all(|(_, pod)| pod["spec"]["containers"][0]["image"] == "b:0.1.0")
     })

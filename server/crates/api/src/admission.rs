@@ -217,12 +217,12 @@ impl Call {
         } else {
             Credentials::None
         };
-        let verdict =
+        let admission =
             match services.check(&parts.headers, learner_policy(&request), CallType::Unary) {
                 Ok(_) => services.check_client(clients, &credentials).await,
                 Err(error) => Err(error),
             };
-        if let Err(error) = verdict {
+        if let Err(error) = admission {
             let status = Status::from(error);
             metrics.end(status.code());
             return Err(reject(status));
@@ -283,10 +283,10 @@ impl Call {
             Ok((response, length, self.reserve_response(PREFIX_BYTES + length)?))
         });
         match outcome {
-            Ok((response, length, reserved)) => {
+            Ok((response, length, byte_reservation)) => {
                 self.metrics.sent(1, length);
                 self.metrics.end(Code::Ok);
-                let guards = Some((reserved, self.list_reservation.into_inner()));
+                let guards = Some((byte_reservation, self.list_reservation.into_inner()));
                 large_response::success(
                     response,
                     length,
@@ -308,7 +308,7 @@ impl Call {
         let BytesReservation { limits, client, request } = *reservation;
         drop(request);
         match limits.reserve(&client, Resource::Bytes, bytes as u64) {
-            Ok(reserved) => Ok(Some(reserved)),
+            Ok(byte_reservation) => Ok(Some(byte_reservation)),
             Err(error) if self.rpc.is_idempotent() => Err(error.into()),
             // Do not return `too many requests`: the client would retry a write that has already been executed.
             Err(_) if bytes <= SMALL_RESPONSE_BYTES => Ok(None),

@@ -44,8 +44,8 @@ pub struct Session {
 /// which drops the gRPC code of each error that it recognizes, so the caller gets `Unknown`. Unlike in etcd, `Stopped`
 /// keeps its code, so that clients fail over.
 pub fn to_clientv3_status(status: Status) -> Status {
-    let known = EtcdError::from_text(status.message());
-    if known
+    let etcd_error = EtcdError::from_text(status.message());
+    if etcd_error
         .is_some_and(|error| error != EtcdError::Stopped && !UNKNOWN_TO_CLIENTV3.contains(&error))
     {
         return Status::unknown(status.message());
@@ -105,11 +105,11 @@ impl Session {
             let mut request = first_by_create_rev(prefix, range_request::SortOrder::Descend);
             request.max_create_revision = max_create_revision;
             let response = self.range(request).await?;
-            let Some(last) = response.kvs.first() else {
+            let Some(predecessor) = response.kvs.first() else {
                 return Ok(());
             };
             let revision = response.header.map_or(0, |header| header.revision);
-            let mut watch = self.watch(decode(last)?.key, Bytes::new(), revision).await;
+            let mut watch = self.watch(decode(predecessor)?.key, Bytes::new(), revision).await;
             while !watch
                 .next()
                 .await?

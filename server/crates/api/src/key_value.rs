@@ -197,8 +197,8 @@ async fn reserve_list_memory<'a>(
         let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
         keys = keys.saturating_add(count.min(limit.unwrap_or(count)));
     }
-    let everything = Bytes::from_static(b"\0");
-    let total_keys = count_keys(keyspace, everything.clone(), everything).await?;
+    let null_key = Bytes::from_static(b"\0");
+    let total_keys = count_keys(keyspace, null_key.clone(), null_key).await?;
     let size = keyspace.space().used_bytes();
     let bytes_per_key = size.checked_div(total_keys).unwrap_or(0);
     let timeout = keyspace.replication().request_timeout();
@@ -408,8 +408,8 @@ fn range_attributes(request: &RangeRequest) -> impl FnOnce() -> Vec<KeyValue> + 
 fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
     use request_op::Request;
     let compare_keys = request.compare.iter().map(|compare| &compare.key);
-    let first_key = compare_keys.into_iter().find(|key| !key.is_empty());
-    let first = request.success.iter().find_map(|op| match op.request.as_ref()? {
+    let first_compare_key = compare_keys.into_iter().find(|key| !key.is_empty());
+    let first_op = request.success.iter().find_map(|op| match op.request.as_ref()? {
         Request::RequestPut(put) => Some((&put.key, "put")),
         Request::RequestRange(range) => Some((&range.key, "range")),
         Request::RequestDeleteRange(delete) => Some((&delete.key, "delete_range")),
@@ -419,19 +419,19 @@ fn txn_attributes(request: &TxnRequest) -> Vec<KeyValue> {
         Request::RequestPut(put) => Some(put.lease),
         _ => None,
     });
-    let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
-    let (key, kind) = first.map_or((String::new(), ""), |(key, kind)| (traces::text(key), kind));
+    let to_i64 = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+    let (key, kind) = first_op.map_or((String::new(), ""), |(key, kind)| (traces::text(key), kind));
     vec![
         KeyValue::new(
             "compare_first_key",
-            first_key.map_or(String::new(), |key| traces::text(key)),
+            first_compare_key.map_or(String::new(), |key| traces::text(key)),
         ),
         KeyValue::new("success_first_key", key),
         KeyValue::new("success_first_type", kind),
         KeyValue::new("success_first_lease", first_lease.unwrap_or(-1)),
-        KeyValue::new("compare_len", count(request.compare.len())),
-        KeyValue::new("success_len", count(request.success.len())),
-        KeyValue::new("failure_len", count(request.failure.len())),
+        KeyValue::new("compare_len", to_i64(request.compare.len())),
+        KeyValue::new("success_len", to_i64(request.success.len())),
+        KeyValue::new("failure_len", to_i64(request.failure.len())),
         KeyValue::new("read_only", validate::is_read_only(request)),
     ]
 }
@@ -472,13 +472,13 @@ fn is_bounded(request: &RangeRequest) -> bool {
 }
 
 fn is_bounded_txn(request: &TxnRequest) -> bool {
-    let keys = |range: &RangeRequest| {
+    let max_keys = |range: &RangeRequest| {
         if range.range_end.is_empty() || range.count_only { 1 } else { range.limit }
     };
     let mut compares = request.compare.iter();
     compares.all(|compare| compare.range_end.is_empty())
         && range_ops(request).all(is_bounded)
-        && range_ops(request).map(keys).sum::<i64>() <= INLINE_KEYS_MAX
+        && range_ops(request).map(max_keys).sum::<i64>() <= INLINE_KEYS_MAX
 }
 
 /// Passes the chunks through, then fails the stream if users or roles changed meanwhile.
@@ -489,7 +489,7 @@ fn recheck_auth_at_end(
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
     let end =
         futures::stream::once(async move { keyspace.check_auth_unchanged(identity.as_ref()) })
-            .filter_map(|checked| std::future::ready(checked.err().map(|error| Err(error.into()))));
+            .filter_map(|result| std::future::ready(result.err().map(|error| Err(error.into()))));
     chunks.chain(end)
 }
 

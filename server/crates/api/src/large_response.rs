@@ -48,9 +48,9 @@ fn chunks(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
     RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut head);
     let mut pairs = kvs.into_iter().peekable();
     let middle = iter::from_fn(move || {
-        let bytes = |pair: &_| encoding::message::encoded_len(KVS_TAG, pair);
-        let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(bytes(pairs.peek()?)));
-        while let Some(pair) = pairs.next_if(|pair| chunk.len() + bytes(pair) <= chunk.capacity()) {
+        let size = |pair: &_| encoding::message::encoded_len(KVS_TAG, pair);
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(size(pairs.peek()?)));
+        while let Some(pair) = pairs.next_if(|pair| chunk.len() + size(pair) <= chunk.capacity()) {
             encoding::message::encode(KVS_TAG, &pair, &mut chunk);
         }
         Some(chunk.into())

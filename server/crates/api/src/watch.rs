@@ -60,7 +60,7 @@ pub async fn serve(
             Ok(stream) => Some(Reservations {
                 _stream: stream,
                 watches: limits.reservation(client, Resource::Watches),
-                compacted: HashSet::new(),
+                compacted_watch_ids: HashSet::new(),
             }),
             Err(error) => return call::failure(error.into()),
         },
@@ -128,7 +128,7 @@ struct Reservations {
     watches: Reservation,
     /// The ids of watches cancelled by compaction. If the client also cancels such a watch, a second `canceled`
     /// response is sent, which must not release the watch's reservation again.
-    compacted: HashSet<i64>,
+    compacted_watch_ids: HashSet<i64>,
     _stream: Reservation,
 }
 
@@ -142,9 +142,9 @@ impl Reservations {
         if !output.canceled || never_reserved {
             return;
         }
-        let already_released = !output.created && self.compacted.remove(&output.watch_id);
+        let already_released = !output.created && self.compacted_watch_ids.remove(&output.watch_id);
         if output.compact_revision != 0 {
-            self.compacted.insert(output.watch_id);
+            self.compacted_watch_ids.insert(output.watch_id);
         }
         if !already_released {
             self.watches.shrink(1);
@@ -188,7 +188,7 @@ impl WatchBody {
         let keyspace = Arc::clone(&self.keyspace);
         let credentials = self.credentials.clone();
         self.authorization = Some(Box::pin(async move {
-            let permitted = keyspace
+            let auth_result = keyspace
                 .authorize(&credentials, |state, identity| {
                     // An empty key means the start of the keyspace.
                     let key = match &create.key[..] {
@@ -198,7 +198,7 @@ impl WatchBody {
                     state.check_range(identity, key, &create.range_end)
                 })
                 .await;
-            (create, permitted.map(|_| ()))
+            (create, auth_result.map(|_| ()))
         }));
     }
 
@@ -217,11 +217,11 @@ impl WatchBody {
         let Some(authorization) = &mut self.authorization else {
             return true;
         };
-        let Poll::Ready((create, permitted)) = authorization.poll_unpin(context) else {
+        let Poll::Ready((create, auth_result)) = authorization.poll_unpin(context) else {
             return false;
         };
         self.authorization = None;
-        match permitted {
+        match auth_result {
             Ok(()) => self.start(&create),
             Err(error) => self.hub_stream.reject(&create, cancel_reason(error)),
         }

@@ -56,7 +56,7 @@ fn waiter_keys_match_the_go_concurrency_package() {
 }
 
 #[test]
-fn client_status_maps_recognized_errors_to_code_unknown_as_in_etcd() {
+fn errors_that_clientv3_recognizes_get_code_unknown_as_in_etcd() {
     let converted = to_clientv3_status(EtcdError::LeaseNotFound.into());
     assert_eq!(converted.code(), Code::Unknown);
     assert_eq!(converted.message(), EtcdError::LeaseNotFound.text());

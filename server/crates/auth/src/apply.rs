@@ -59,7 +59,7 @@ impl AuthState {
     /// Applies a command that has passed [`AuthState::check_command`]. Returns `None` if it is not an auth command. A
     /// failed command changes nothing.
     pub fn apply(&mut self, command: &Request) -> Option<ApplyResult> {
-        let applied = match command {
+        let result = match command {
             Request::AuthEnable(_) => self.enable(),
             Request::AuthDisable(_) => Ok(self.disable()),
             Request::Authenticate(request) => self.authenticate(request),
@@ -74,7 +74,7 @@ impl AuthState {
             Request::AuthRoleRevokePermission(request) => self.revoke_permission(request),
             _ => return None,
         };
-        Some(applied)
+        Some(result)
     }
 
     fn advance_revision(&mut self, change: &mut Change) {
@@ -282,8 +282,8 @@ impl AuthState {
                 entry.perm_type = granted.perm_type;
             }
             _ => {
-                let after = permissions.partition_point(|entry| entry.key <= granted.key);
-                permissions.insert(after, granted.clone());
+                let insert_at = permissions.partition_point(|entry| entry.key <= granted.key);
+                permissions.insert(insert_at, granted.clone());
             }
         }
         Ok(self.replace_role(&request.name, role))

@@ -67,8 +67,8 @@ impl KeySet {
     /// Whether the set contains every key in a request's range. An empty `range_end` means one key, and `"\0"`
     /// means all keys from `key` on. As in etcd, an inverted range is checked as the single key `key`.
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
-        let after = self.intervals.partition_point(|interval| interval.start[..] <= *key);
-        let Some(interval) = after.checked_sub(1).map(|at| &self.intervals[at]) else {
+        let next_index = self.intervals.partition_point(|interval| interval.start[..] <= *key);
+        let Some(interval) = next_index.checked_sub(1).map(|at| &self.intervals[at]) else {
             return false;
         };
         let end = interval.end.as_deref();

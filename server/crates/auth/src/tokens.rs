@@ -77,9 +77,9 @@ impl SimpleTokens {
 
     /// Removes expired tokens.
     pub fn remove_expired(&self, now: Duration) {
-        let expired = |token: &Token| !token.is_valid_at(now);
-        if self.tokens.read().values().any(expired) {
-            self.tokens.write().retain(|_, token| !expired(token));
+        let is_expired = |token: &Token| !token.is_valid_at(now);
+        if self.tokens.read().values().any(is_expired) {
+            self.tokens.write().retain(|_, token| !is_expired(token));
         }
     }
 

@@ -353,8 +353,8 @@ fn txn_else(request: Op) -> TxnRequest {
     TxnRequest { failure: vec![op(request)], ..TxnRequest::default() }
 }
 
-fn denial(checked: Result<(), ReadError>) -> Option<EtcdError> {
-    match checked {
+fn denial(result: Result<(), ReadError>) -> Option<EtcdError> {
+    match result {
         Ok(()) => None,
         Err(ReadError::Etcd(error)) => Some(error),
         Err(ReadError::Engine(error)) => panic!("{error}"),
@@ -408,7 +408,7 @@ fn commands_require_permission_on_all_affected_keys() {
     ];
     let alice = store.identity("alice");
     let root = store.identity("root");
-    let unknown = store.identity("unknown");
+    let unknown_user = store.identity("unknown");
     for (command, expected) in cases {
         let check = |identity: Option<&Identity>| {
             denial(store.state.check_command(identity, &Leases, &command))
@@ -422,7 +422,7 @@ fn commands_require_permission_on_all_affected_keys() {
                 Request::LeaseRevoke(_) => PermissionDenied,
                 _ => UserNotFound,
             };
-            assert_eq!(check(Some(&unknown)), Some(expected), "{command:?}");
+            assert_eq!(check(Some(&unknown_user)), Some(expected), "{command:?}");
         }
     }
 }
@@ -447,15 +447,15 @@ fn a_stale_identity_fails_key_checks_but_not_admin_checks() {
     let revision_zero = Identity { username: "alice".into(), revision: 0 };
     store.apply_all([user_add("bob")]);
     let state = &store.state;
-    for old in [&alice, &root] {
-        assert_eq!(state.check_range(Some(old), b"r1", b""), Err(AuthOldRevision));
+    for stale_identity in [&alice, &root] {
+        assert_eq!(state.check_range(Some(stale_identity), b"r1", b""), Err(AuthOldRevision));
     }
     assert_eq!(state.check_range(Some(&revision_zero), b"r1", b""), Err(UserEmpty));
     // Admin checks use the user's current roles.
     assert_eq!(state.check_admin(Some(&root)), Ok(()));
     assert_eq!(state.check_admin(Some(&alice)), Err(PermissionDenied));
-    let lease = LeaseRevokeCommand { id: 2, expired_in_term: 0 };
-    let command = Request::LeaseRevoke(lease);
+    let revoke = LeaseRevokeCommand { id: 2, expired_in_term: 0 };
+    let command = Request::LeaseRevoke(revoke);
     assert_eq!(denial(state.check_command(Some(&root), &Leases, &command)), None);
     assert_eq!(denial(state.check_command(Some(&alice), &Leases, &command)), Some(AuthOldRevision));
 }

@@ -66,9 +66,9 @@ fn matches_pattern(pattern: &str, name: &str) -> bool {
     }
 }
 
-fn is_host_name(name: &str, is_pattern: bool) -> bool {
+fn is_host_name(name: &str, allow_wildcard: bool) -> bool {
     let rest = match name.strip_prefix("*.") {
-        Some(domain) if is_pattern => domain,
+        Some(domain) if allow_wildcard => domain,
         _ => name,
     };
     rest.split('.').all(|label| {

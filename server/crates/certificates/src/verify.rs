@@ -95,13 +95,13 @@ impl<'a> ChainBuilder<'a> {
     fn run(&mut self, leaf: &'a Certificate) -> Result<(), VerifyError> {
         self.check_validity(leaf)?;
         let is_trusted = self.roots.iter().any(|root| root.der == leaf.der);
-        let is_found = if is_trusted {
+        let has_valid_chain = if is_trusted {
             // A leaf that is in the trust store is accepted even if it is not a CA.
             self.satisfies_constraints(&[leaf])
         } else {
             self.extend(&mut vec![leaf])
         };
-        if is_found {
+        if has_valid_chain {
             return Ok(());
         }
         Err(self.error.take().unwrap_or_else(|| {
@@ -124,20 +124,20 @@ impl<'a> ChainBuilder<'a> {
             })
             .collect();
         // Rotated CAs may share a name, so try matching key ids first.
-        issuers.sort_by_key(|(issuer, _)| child.has_different_key_id(issuer));
+        issuers.sort_by_key(|(issuer, _)| child.has_key_id_mismatch_with(issuer));
         for (issuer, is_trusted) in issuers {
             self.issuers_tried += 1;
             if self.issuers_tried > ISSUERS_MAX {
                 return false;
             }
             chain.push(issuer);
-            let is_found = if is_trusted {
+            let has_valid_chain = if is_trusted {
                 self.is_valid_chain(chain) && self.satisfies_constraints(chain)
             } else {
                 self.extend(chain)
             };
             chain.pop();
-            if is_found {
+            if has_valid_chain {
                 return true;
             }
         }
@@ -200,7 +200,7 @@ impl<'a> ChainBuilder<'a> {
     /// Whether the whole chain permits `self.usage`, and each CA's name constraints permit the names of the
     /// certificates below it.
     fn satisfies_constraints(&mut self, chain: &[&Certificate]) -> bool {
-        let checked = chain.iter().enumerate().try_for_each(|(position, certificate)| {
+        let result = chain.iter().enumerate().try_for_each(|(position, certificate)| {
             if !certificate.allows(self.usage) {
                 let reason = "certificate specifies an incompatible key usage";
                 return Err(with_subject(certificate, reason));
@@ -215,7 +215,7 @@ impl<'a> ChainBuilder<'a> {
                 })
             })
         });
-        if let Err(reason) = checked {
+        if let Err(reason) = result {
             self.error.get_or_insert(VerifyError::Invalid(reason));
             return false;
         }
@@ -234,7 +234,7 @@ impl Certificate {
     }
 
     /// Whether this certificate's authority key id differs from the key id of `issuer`.
-    fn has_different_key_id(&self, issuer: &Self) -> bool {
+    fn has_key_id_mismatch_with(&self, issuer: &Self) -> bool {
         let (expected, actual) = (&self.authority_key_id, &issuer.subject_key_id);
         expected.is_some() && actual.is_some() && expected != actual
     }

@@ -183,9 +183,9 @@ mod tests {
     #[tokio::test]
     async fn each_endpoint_gets_all_messages() {
         let messages = ReplayBuffer::new(body(&["a", "b", "c"]));
-        let mut unread = messages.next_attempt();
+        let mut cancelled_attempt = messages.next_attempt();
         assert!(messages.cancel_if_unsent() && messages.cancel_if_unsent());
-        assert!(next(&mut unread).await.expect("an error").is_err());
+        assert!(next(&mut cancelled_attempt).await.expect("an error").is_err());
         assert!(messages.cancel_if_unsent(), "nothing was sent");
         let mut first = messages.next_attempt();
         assert_eq!(next(&mut first).await.expect("one").expect("a"), "a");

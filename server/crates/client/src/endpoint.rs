@@ -61,9 +61,9 @@ pub async fn with_idle_timeout<T>(
 ) -> Option<T> {
     tokio::pin!(response);
     loop {
-        let before = byte_count();
+        let bytes_before = byte_count();
         match tokio::time::timeout(timeout, &mut response).await {
-            Err(_) if byte_count().saturating_sub(before) >= PROGRESS_BYTES_MIN => {}
+            Err(_) if byte_count().saturating_sub(bytes_before) >= PROGRESS_BYTES_MIN => {}
             response => return response.ok(),
         }
     }
@@ -103,13 +103,13 @@ impl Endpoint {
         }
         let dial_target = target.clone().with_alpn(&["h2"]);
         let [received_bytes, sent_bytes] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
-        let counts = [received_bytes.clone(), sent_bytes.clone()].map(|counter| {
+        let inspectors = [received_bytes.clone(), sent_bytes.clone()].map(|counter| {
             move |bytes: &[u8]| {
                 counter.fetch_add(bytes.len(), Ordering::Relaxed);
             }
         });
         let connection = Connection::new(transport, options.dial_timeout, move || {
-            let (target, [count_received, count_sent]) = (dial_target.clone(), counts.clone());
+            let (target, [count_received, count_sent]) = (dial_target.clone(), inspectors.clone());
             async move {
                 let stream = InspectReader::new(target.connect().await?, count_received);
                 Ok(Box::new(InspectWriter::new(stream, count_sent)) as BoxedStream)
@@ -189,8 +189,8 @@ impl Endpoint {
         if is_lease_renewal {
             // The keep-alive stream stays open, so treat its first message as the whole response.
             let mut responses = responses(Response::new(Body::new(body)));
-            let ended = || Err(Status::unavailable("the renewal ended without a response"));
-            let message = responses.next_message().await.unwrap_or_else(ended)?;
+            let no_response = || Err(Status::unavailable("the renewal ended without a response"));
+            let message = responses.next_message().await.unwrap_or_else(no_response)?;
             let end = std::future::ready(trailers(&Status::ok("")).ok().map(Ok));
             let body = Full::new(frame::framed(frame::PLAIN, &message)).with_trailers(end);
             return Ok(Response::from_parts(parts, Body::new(body)));
@@ -218,18 +218,18 @@ impl Endpoint {
             return response.await;
         };
         tokio::pin!(response);
-        let before = self.received_bytes();
-        let completed = if is_lease_renewal {
+        let bytes_before = self.received_bytes();
+        let outcome = if is_lease_renewal {
             // Use a fixed timeout: large responses could keep extending an idle timeout until the lease expires.
             tokio::time::timeout(timeout, &mut response).await.ok()
         } else {
             with_idle_timeout(timeout, || self.received_bytes(), &mut response).await
         };
-        if let Some(response) = completed {
+        if let Some(response) = outcome {
             return response;
         }
         // Do not mark a merely busy endpoint as failed: that would end its watches.
-        if !is_lease_renewal || self.received_bytes() - before < PROGRESS_BYTES_MIN {
+        if !is_lease_renewal || self.received_bytes() - bytes_before < PROGRESS_BYTES_MIN {
             self.mark_failed();
         }
         if messages.cancel_if_unsent() || can_fail_over {

@@ -136,10 +136,10 @@ impl Cluster {
     /// # Errors
     /// A [`DialError`] if an endpoint is invalid. The old endpoints stay in use.
     pub fn replace_endpoints(&self, names: &[String]) -> Result<(), DialError> {
-        let before = self.0.endpoints.load_full();
+        let old_endpoints = self.0.endpoints.load_full();
         let mut endpoints = new_endpoints(names, &self.0.options)?;
         for endpoint in &mut endpoints {
-            if let Some(old) = before.iter().find(|old| old.name == endpoint.name) {
+            if let Some(old) = old_endpoints.iter().find(|old| old.name == endpoint.name) {
                 *endpoint = Arc::clone(old);
             }
         }
@@ -211,13 +211,13 @@ impl Cluster {
 
     /// The healthy endpoints that are not serving a watch, or all endpoints if none qualifies.
     pub fn endpoints_without_watches(&self) -> Vec<String> {
-        let is_spare = |endpoint: &Arc<Endpoint>| {
+        let is_healthy_without_watches = |endpoint: &Arc<Endpoint>| {
             !endpoint.has_failed.load(Ordering::Relaxed)
                 && Arc::strong_count(&endpoint.watches) == 1
         };
         let mut endpoints = self.endpoints_by_preference(None);
-        if endpoints.iter().any(is_spare) {
-            endpoints.retain(is_spare);
+        if endpoints.iter().any(is_healthy_without_watches) {
+            endpoints.retain(is_healthy_without_watches);
         }
         let names = endpoints.iter().map(|endpoint| endpoint.name.clone());
         names.collect()
@@ -425,10 +425,10 @@ impl Cluster {
         let request = request(path, &HeaderMap::new(), one_message(&login));
         let (parts, body) = request.into_parts();
         let messages = ReplayBuffer::new(body);
-        let routed = self.route(None, self.0.options.failover_timeout, &parts, &messages, true);
-        let routed = tokio::time::timeout(LOGIN_TIMEOUT, routed).await;
-        let routed = routed.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
-        let response = match routed {
+        let attempt = self.route(None, self.0.options.failover_timeout, &parts, &messages, true);
+        let attempt = tokio::time::timeout(LOGIN_TIMEOUT, attempt).await;
+        let attempt = attempt.unwrap_or_else(|_| Err(Status::unavailable("the login timed out")));
+        let response = match attempt {
             Ok((response, _)) => response,
             Err(status) if EtcdError::AuthNotEnabled.matches(&status) => {
                 *has_logged_in = true;
@@ -468,8 +468,8 @@ impl Cluster {
                 if let Some(token) = &token {
                     parts.headers.insert("token", token.clone());
                 }
-                let routed = self.route(preferred, timeout, &parts, &messages, is_unary);
-                match routed.await {
+                let attempt = self.route(preferred, timeout, &parts, &messages, is_unary);
+                match attempt.await {
                     Err(status)
                         if !has_renewed
                             && needs_login(&status)
@@ -485,7 +485,7 @@ impl Cluster {
                         retries += 1;
                         tokio::time::sleep(RETRY_BACKOFF).await;
                     }
-                    routed => return routed,
+                    attempt => return attempt,
                 }
             }
         }
@@ -510,7 +510,7 @@ impl Cluster {
         loop {
             let mut last_error = Status::unavailable("there is no address available");
             let mut any_leaderless = false;
-            let mut any_reached = false;
+            let mut any_reachable = false;
             let endpoints = self.endpoints_by_preference(preferred);
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
@@ -547,7 +547,7 @@ impl Cluster {
                     last_error =
                         Status::unavailable(format!("{UNSENT_PREFIX}{}\"", status.message()));
                 } else if is_rejected || may_retry && is_member_unavailable(&status) {
-                    any_reached = true;
+                    any_reachable = true;
                     last_error = status;
                 } else {
                     return Err(status);
@@ -560,7 +560,7 @@ impl Cluster {
             }
             rounds += 1;
             // Without a quorum, one round can outlast the deadline, so limit the number of rounds instead.
-            let waits_for_quorum = may_retry && timeout.is_none() && any_reached;
+            let waits_for_quorum = may_retry && timeout.is_none() && any_reachable;
             if Instant::now() >= deadline && (!waits_for_quorum || rounds >= ROUNDS_MAX) {
                 return Err(last_error);
             }

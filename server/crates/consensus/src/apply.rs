@@ -142,8 +142,8 @@ impl AppliedWatermark {
         }
         let ready = {
             let mut waiters = self.waiters.lock();
-            let later = waiters.split_off(&(position.index.0 + 1, 0));
-            let ready = std::mem::replace(&mut *waiters, later);
+            let still_waiting = waiters.split_off(&(position.index.0 + 1, 0));
+            let ready = std::mem::replace(&mut *waiters, still_waiting);
             self.waiter_count.store(waiters.len(), Ordering::SeqCst);
             ready
         };

@@ -67,8 +67,8 @@ impl ProposalLimiter {
             }
             tokio::time::sleep(LOG_POLL_INTERVAL).await;
         }
-        let budget = self.budget.clone().acquire_many_owned(bytes).await;
-        budget.expect("the semaphore is never closed")
+        let permit = self.budget.clone().acquire_many_owned(bytes).await;
+        permit.expect("the semaphore is never closed")
     }
 
     fn disk_is_behind(&self) -> bool {

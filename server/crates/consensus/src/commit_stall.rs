@@ -21,7 +21,7 @@ use crate::state_machine::LogPosition;
 /// which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// How many election timeouts a former leader waits before it campaigns again.
-const ELECTION_DELAY_TIMEOUTS: u32 = 3;
+const CAMPAIGN_DELAY_ELECTION_TIMEOUTS: u32 = 3;
 /// Replication to a member counts as broken after this many failures during a stall.
 const FAILURES_MIN: u64 = 2;
 
@@ -35,7 +35,7 @@ struct Stall {
     /// connections.
     had_lease: bool,
     /// Each voter's replication failure count at the start of the stall.
-    failures: BTreeMap<u64, u64>,
+    initial_failures: BTreeMap<u64, u64>,
 }
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ impl CommitStallDetector {
                 committed,
                 ticks: 0,
                 had_lease: false,
-                failures: others.map(|voter| (voter, failures(voter))).collect(),
+                initial_failures: others.map(|voter| (voter, failures(voter))).collect(),
             });
         stall.ticks += 1;
         stall.had_lease |= has_lease;
@@ -78,9 +78,9 @@ impl CommitStallDetector {
         }
         let is_broken =
             |(voter, initial): &(&u64, &u64)| failures(**voter) - **initial >= FAILURES_MIN;
-        let broken = stall.failures.iter().filter(is_broken).count();
+        let broken_voters = stall.initial_failures.iter().filter(is_broken).count();
         let voters = membership.voter_ids().count();
-        let has_quorum = voters.saturating_sub(broken) > voters / 2;
+        let has_quorum = voters.saturating_sub(broken_voters) > voters / 2;
         (!stall.had_lease || !has_quorum).then_some(role.term)
     }
 }
@@ -98,7 +98,7 @@ pub(crate) async fn step_down(
         return;
     };
     tracing::warn!(term, "stepping down: a quorum responds to heartbeats, but appends fail");
-    contact.delay_election(options.election_timeout * ELECTION_DELAY_TIMEOUTS);
+    contact.delay_election(options.election_timeout * CAMPAIGN_DELAY_ELECTION_TIMEOUTS);
     // Pretend that the candidate's last entry is from the next term, because openraft only votes for a candidate whose
     // log is up to date.
     let mut request = VoteRequest::new(RaftVote::new(term + 1, other), Some(log_id(term + 1, 0)));

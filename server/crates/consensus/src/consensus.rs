@@ -636,7 +636,7 @@ impl Consensus {
         drop(inner.stop.lock().take());
         let threads = std::mem::take(&mut *inner.threads.lock());
         let log = inner.log.clone();
-        let joined = tokio::task::spawn_blocking(move || {
+        let cleanup = tokio::task::spawn_blocking(move || {
             for thread in threads {
                 if thread.join().is_err() {
                     tracing::error!("a consensus thread panicked");
@@ -644,7 +644,7 @@ impl Consensus {
             }
             log.close();
         });
-        if joined.await.is_err() {
+        if cleanup.await.is_err() {
             tracing::error!("cannot close the log");
         }
     }

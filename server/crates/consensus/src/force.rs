@@ -111,11 +111,11 @@ pub fn fast_forward_log(
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
     // A deposed leader's uncommitted entries may extend past the store's applied index.
-    let is_outdated = state.last.is_some_and(|last| last.term < stored.term);
-    if is_outdated && state.last.is_some_and(|last| last.index >= stored.index) {
+    let ends_in_older_term = state.last.is_some_and(|last| last.term < stored.term);
+    if ends_in_older_term && state.last.is_some_and(|last| last.index >= stored.index) {
         log.truncate_after(state.purged, Box::new(drop));
     }
-    if is_outdated || state.last.is_none_or(|last| last.index < stored.index) {
+    if ends_in_older_term || state.last.is_none_or(|last| last.index < stored.index) {
         log.purge(stored, Box::new(drop));
     }
     Ok(())

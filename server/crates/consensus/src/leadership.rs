@@ -235,8 +235,8 @@ impl Leadership {
 
     /// Send times of the latest heartbeats that a quorum acknowledged: (regular heartbeat, early heartbeat).
     pub(crate) fn quorum_acked_at(&self) -> (Option<InstantOf<TypeConfig>>, Option<Instant>) {
-        let openraft = self.data.borrow_watched().last_quorum_acked.map(|at| *at);
-        (openraft, self.leader_state.lock().acked_at)
+        let regular = self.data.borrow_watched().last_quorum_acked.map(|at| *at);
+        (regular, self.leader_state.lock().acked_at)
     }
 
     /// Records that a quorum acknowledged an early heartbeat.
@@ -313,17 +313,17 @@ impl Leadership {
         // openraft reports no match index for a leader that is removing itself.
         let local_match = data.replication.as_ref().and_then(|all| all.get(&self.member));
         let local_match = local_match.map(|local_match| local_match.map(position));
-        let lagging =
+        let lagging_match =
             local_match.filter(|local_match| *local_match < data.cluster_committed.map(position));
-        leader_state.disk_lag = lagging.map(|local_match| match leader_state.disk_lag {
+        leader_state.disk_lag = lagging_match.map(|local_match| match leader_state.disk_lag {
             Some((before, since)) if before == local_match => (local_match, since),
             _ => (local_match, now),
         });
         let Some(heartbeat) = &data.heartbeat else {
             return;
         };
-        for (member, acknowledged) in heartbeat {
-            let is_active = acknowledged
+        for (member, acked_at) in heartbeat {
+            let is_active = acked_at
                 .is_some_and(|at| openraft::Instant::elapsed(&*at) <= self.election_timeout);
             if is_active {
                 leader_state.active_since.entry(*member).or_insert(now);

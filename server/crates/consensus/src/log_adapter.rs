@@ -94,7 +94,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         let mut entries = Vec::new();
         while from < to {
             let batch = self.read(from, to, usize::MAX)?;
-            from = next_after(&batch, from);
+            from = next_index_after(&batch, from);
             entries.extend(batch);
         }
         Ok(entries)
@@ -146,7 +146,7 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
             while from < to {
                 match log.read_batch(from, to.min(from + READ_ENTRIES_MAX)).await {
                     Ok(batch) => {
-                        from = next_after(&batch, from);
+                        from = next_index_after(&batch, from);
                         for entry in batch {
                             yield Ok(entry);
                         }
@@ -177,7 +177,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
 }
 
 /// The index after a batch that was read starting at `from`.
-fn next_after(batch: &[Entry], from: u64) -> u64 {
+fn next_index_after(batch: &[Entry], from: u64) -> u64 {
     let last = batch.last();
     last.unwrap_or_else(|| panic!("the log has entry {from} but does not return it")).log_id.index
         + 1

@@ -108,7 +108,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         return Err(StartError::Options("snapshot_entries must not be 0".into()));
     }
     // openraft skips a heartbeat when it sent something else within this time.
-    let suppression = heartbeat / 2;
+    let min_heartbeat_gap = heartbeat / 2;
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
         enable_tick: false,
@@ -116,7 +116,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         // responses, so a short timeout would make an idle leader lose its lease. A long timeout is harmless, because
         // the transport detects broken connections sooner.
         heartbeat_interval: election * 9 / 10,
-        heartbeat_min_interval: Some(suppression),
+        heartbeat_min_interval: Some(min_heartbeat_gap),
         election_timeout_min: election * 6 / 5,
         election_timeout_max: millis(lease_duration(options.election_timeout)),
         // Handled by `PeriodicWork::check_quorum`.
@@ -628,9 +628,9 @@ impl PeriodicWork {
             || self.leadership.snapshot_requested.load(Ordering::Relaxed);
         // A new snapshot purges the log, but a follower receiving the previous snapshot needs the entries after it. If
         // the store is corrupt, the previous snapshot and the log may also be the only intact copy of the data.
-        let is_pinned = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
+        let must_defer = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
             && !self.log_exceeds_catch_up_limit();
-        if is_due && !is_pinned && !self.building_snapshot.load(Ordering::Acquire) {
+        if is_due && !must_defer && !self.building_snapshot.load(Ordering::Acquire) {
             self.snapshot_at_bytes.store(bytes, Ordering::Relaxed);
             self.leadership.snapshot_requested.store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.

@@ -145,12 +145,12 @@ impl RecoveryGate {
     /// Starts a recovery if this member has lost an entry that it acknowledged. `missing` is an index that its log
     /// lacks, and `acknowledged` is the highest index that it has acknowledged to the leader.
     pub(crate) async fn detect_lost_entries(&self, missing: u64, acknowledged: Option<u64>) {
-        let is_recorded = match self.health.recovery() {
+        let is_already_recovering = match self.health.recovery() {
             None => false,
             Some(Recovery::Unconfirmed) => true,
             Some(Recovery::CatchingUp(lost)) => lost.map(|lost| lost.index.0) >= acknowledged,
         };
-        if is_recorded || Some(missing) > acknowledged {
+        if is_already_recovering || Some(missing) > acknowledged {
             return;
         }
         tracing::error!(

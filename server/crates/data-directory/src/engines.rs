@@ -164,15 +164,15 @@ impl EngineDirectory {
             fs::read_dir(&store).map_err(io_error(format!("list {}", store.display())))?;
         let numbers =
             entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        let present: Vec<u64> = numbers.collect();
+        let generations: Vec<u64> = numbers.collect();
         let live = self.generation()?.unwrap_or(0);
-        if !present.is_empty() && !present.contains(&live) {
+        if !generations.is_empty() && !generations.contains(&live) {
             return Err(EngineError::Corrupt(format!(
-                "{} has the generations {present:?}, but not the live one, {live}",
+                "{} has the generations {generations:?}, but not the live one, {live}",
                 store.display()
             )));
         }
-        for stale in present.into_iter().filter(|other| *other != live) {
+        for stale in generations.into_iter().filter(|other| *other != live) {
             remove_directory(&store.join(stale.to_string()))?;
         }
         Ok(live)
@@ -316,9 +316,9 @@ impl EngineDirectory {
     pub fn build_snapshot(&self, engine: &dyn Engine) -> Result<SnapshotFiles, EngineError> {
         let started = Instant::now();
         let unfinished = self.unfinished_directory();
-        let stored = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY)?;
+        let applied_row = engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY)?;
         METRICS.snapshot_flush.observe(started.elapsed().as_secs_f64());
-        let snapshot = self.complete_snapshot(&unfinished, decode_row(stored)?)?;
+        let snapshot = self.complete_snapshot(&unfinished, decode_row(applied_row)?)?;
         METRICS.snapshot_save.observe(started.elapsed().as_secs_f64());
         Ok(snapshot)
     }

@@ -317,11 +317,11 @@ impl Health {
 
     /// Records a scrub that found no damage. Clears `known`, the corruption on record when the scrub began, unless a
     /// repair is scheduled.
-    pub fn record_clean_scrub(&self, known: Option<&Corruption>) {
+    pub fn record_clean_scrub(&self, prior_corruption: Option<&Corruption>) {
         self.update_best_effort(|record| {
             record.totals.scrubbed_at = now();
             let is_transient = |recorded: &mut Corruption| {
-                Some(&*recorded) == known && !recorded.is_repair_scheduled
+                Some(&*recorded) == prior_corruption && !recorded.is_repair_scheduled
             };
             if let Some(cleared) = record.corruption.take_if(is_transient) {
                 tracing::warn!(reason = cleared.reason, "a scrub found the storage intact again");

@@ -147,10 +147,10 @@ impl AppendClient {
         *current = None;
         let link = &self.link;
         while let Some((connection, session)) = link.idle_append_connections.lock().pop() {
-            let mut idle =
+            let mut pooled =
                 AppendConnection { connection, session, reusable: true, waiting_since: None };
-            if idle.is_usable(timeout) {
-                *current = Some(idle);
+            if pooled.is_usable(timeout) {
+                *current = Some(pooled);
                 return Ok(());
             }
         }
@@ -216,21 +216,21 @@ impl AppendClient {
                 // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
                 let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
                 let oldest_sent_at = in_flight.front().map(|(at, _)| *at);
-                let waiting = oldest_sent_at.is_some();
-                if !waiting && !input_open {
+                let awaits_response = oldest_sent_at.is_some();
+                if !awaits_response && !input_open {
                     return;
                 }
                 let silent_since = oldest_sent_at.map_or(last_response_at, |at| at.max(last_response_at));
                 let event = tokio::select! {
                     biased;
-                    response = reader.next::<peer::AppendResponse>(), if waiting => {
+                    response = reader.next::<peer::AppendResponse>(), if awaits_response => {
                         Event::Response(response)
                     }
                     request = input.next(), if input_open && has_capacity => {
                         Event::Request(request)
                     }
                     () = link.abort_replication.notified(), if in_flight_bytes > 0 => Event::Aborted,
-                    () = tokio::time::sleep_until(silent_since + timeout), if waiting => {
+                    () = tokio::time::sleep_until(silent_since + timeout), if awaits_response => {
                         Event::Deadline
                     }
                 };

@@ -122,8 +122,8 @@ impl Dialer {
     pub(crate) async fn refill_standby(&self, members: &[u64]) {
         self.standby.lock().retain(|member, _| members.contains(member));
         let refill = async |member: u64| {
-            let open = self.with_standby(member, |open| open.len());
-            for _ in open..STANDBY_CONNECTIONS {
+            let count = self.with_standby(member, |open| open.len());
+            for _ in count..STANDBY_CONNECTIONS {
                 match self.try_addresses(member, peer::Channel::Unspecified).await {
                     Ok(connection) => self.with_standby(member, |open| open.push(connection)),
                     Err(_) => return,

@@ -209,8 +209,8 @@ impl FrameWriter {
     pub(crate) async fn flush_within(&mut self, timeout: Duration) -> io::Result<()> {
         let mut sent = 0;
         while sent < self.buffer.len() {
-            let written = self.stream.write(&self.buffer[sent..]);
-            match tokio::time::timeout(timeout, written).await?? {
+            let write = self.stream.write(&self.buffer[sent..]);
+            match tokio::time::timeout(timeout, write).await?? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
                 written => sent += written,
             }

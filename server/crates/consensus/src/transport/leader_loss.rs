@@ -57,8 +57,8 @@ impl LeaderLossDetector {
 
     /// Records a closed connection, and starts a failover if the leader has exited.
     pub(crate) async fn on_disconnect(&self, sender: u64) {
-        if let Some(open) = self.connections.lock().get_mut(&sender) {
-            *open -= 1;
+        if let Some(open_count) = self.connections.lock().get_mut(&sender) {
+            *open_count -= 1;
         }
         let role = self.leadership.role();
         if role.leader != Some(sender) || self.is_connected(sender) {
@@ -89,7 +89,7 @@ impl LeaderLossDetector {
         let Some(rank) = voters.iter().position(|id| *id == self.member) else {
             return;
         };
-        let is_resolved = || self.leadership.role().term != term || self.is_connected(leader);
+        let should_stop = || self.leadership.role().term != term || self.is_connected(leader);
         for _ in 0..CAMPAIGN_ATTEMPTS_MAX {
             tokio::time::sleep(CAMPAIGN_STAGGER).await;
             let started = Instant::now();
@@ -98,7 +98,7 @@ impl LeaderLossDetector {
             // turn may have to reconnect to them first.
             let turn = CAMPAIGN_STAGGER + 2 * started.elapsed();
             tokio::time::sleep(turn * rank as u32).await;
-            if is_resolved() {
+            if should_stop() {
                 return;
             }
             if is_confirmed && self.recovery.can_campaign() {
@@ -109,7 +109,7 @@ impl LeaderLossDetector {
                 let _ = self.raft.handle_transfer_leader(transfer).await;
             }
             tokio::time::sleep(turn * (voters.len() - rank) as u32).await;
-            if is_resolved() {
+            if should_stop() {
                 return;
             }
         }
@@ -128,10 +128,10 @@ impl LeaderLossDetector {
             others.map(|id| self.peers.confirms_leader_loss(*id, &request)).collect();
         let voter_count_including_leader = voters.len() + 1;
         let quorum = voter_count_including_leader / 2 + 1;
-        let mut agreed = 1;
-        while agreed < quorum {
+        let mut confirmations = 1;
+        while confirmations < quorum {
             match responses.next().await {
-                Some(is_confirmed) => agreed += usize::from(is_confirmed),
+                Some(is_confirmed) => confirmations += usize::from(is_confirmed),
                 None => return false,
             }
         }
@@ -139,7 +139,7 @@ impl LeaderLossDetector {
     }
 
     fn is_connected(&self, sender: u64) -> bool {
-        self.connections.lock().get(&sender).is_some_and(|open| *open > 0)
+        self.connections.lock().get(&sender).is_some_and(|open_count| *open_count > 0)
     }
 
     async fn has_exited(&self, member: u64) -> bool {

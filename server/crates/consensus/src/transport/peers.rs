@@ -199,7 +199,7 @@ impl Peers {
         timeout: Duration,
     ) -> bool {
         let body = control::encode(&vote_to_message(&vote));
-        let member = vote.leader_id.voted_for;
+        let leader = vote.leader_id.voted_for;
         let confirm = async |voter| {
             let link = self.link(voter);
             // Bypass `PeerLink::control`, which resets the connection on a timeout: the voter may just have a slow
@@ -208,19 +208,19 @@ impl Peers {
             let response: peer::ConfirmLeaderResponse = control::decode(response.ok()?).ok()?;
             response.is_confirmed.then_some(voter)
         };
-        let others = membership.voter_ids().filter(|voter| *voter != member);
+        let others = membership.voter_ids().filter(|voter| *voter != leader);
         let mut responses: FuturesUnordered<_> = others.map(confirm).collect();
-        let mut confirmed = vec![member];
-        let is_quorum = |confirmed: &[u64]| {
+        let mut confirmed_by = vec![leader];
+        let is_quorum = |confirmed_by: &[u64]| {
             let mut configurations = membership.membership().get_joint_config().iter();
             configurations.all(|voters| {
-                let count = voters.iter().filter(|id| confirmed.contains(id)).count();
+                let count = voters.iter().filter(|id| confirmed_by.contains(id)).count();
                 count > voters.len() / 2
             })
         };
-        while !is_quorum(&confirmed) {
+        while !is_quorum(&confirmed_by) {
             match responses.next().await {
-                Some(response) => confirmed.extend(response),
+                Some(response) => confirmed_by.extend(response),
                 None => return false,
             }
         }

@@ -83,7 +83,7 @@ impl RpcClient {
     }
 }
 
-type Pending = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Bytes, PeerError>>>>>;
+type PendingCalls = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<Bytes, PeerError>>>>>;
 
 struct Client {
     dialer: Arc<Dialer>,
@@ -119,17 +119,17 @@ impl Client {
         calls: &mut mpsc::Receiver<Call>,
     ) {
         let Connection { reader, mut writer } = connection;
-        let pending: Pending = Arc::default();
-        let received = Arc::new(AtomicU64::new(0));
+        let pending: PendingCalls = Arc::default();
+        let frames_received = Arc::new(AtomicU64::new(0));
         let handler = self.dialer.handler.clone();
-        let responses = read_responses(reader, pending.clone(), received.clone(), handler);
+        let responses = read_responses(reader, pending.clone(), frames_received.clone(), handler);
         let mut responses = tokio::spawn(responses);
         let mut liveness = Liveness::default();
         let period = self.dialer.progress_timeout(self.member);
         let mut interval = tokio::time::interval_at(Instant::now() + period, period);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let opened_at = Instant::now();
-        let mut next_id = PING_ID;
+        let mut last_id = PING_ID;
         let mut next = Event::Call(first);
         loop {
             match next {
@@ -138,11 +138,11 @@ impl Client {
                     if pending.lock().is_empty() {
                         interval.reset();
                     }
-                    enqueue(&mut writer, &pending, &mut next_id, call);
+                    enqueue(&mut writer, &pending, &mut last_id, call);
                 }
                 Event::Tick => {
-                    let waiting = !pending.lock().is_empty();
-                    match liveness.tick(waiting, received.load(Ordering::Relaxed)) {
+                    let has_pending = !pending.lock().is_empty();
+                    match liveness.tick(has_pending, frames_received.load(Ordering::Relaxed)) {
                         LivenessAction::Keep => {}
                         LivenessAction::Ping => writer.put(&peer::CallRequest {
                             id: PING_ID,
@@ -156,13 +156,13 @@ impl Client {
             while writer.buffered() < WRITE_BATCH_BYTES
                 && let Ok(call) = calls.try_recv()
             {
-                enqueue(&mut writer, &pending, &mut next_id, call);
+                enqueue(&mut writer, &pending, &mut last_id, call);
             }
-            let written = tokio::select! {
-                written = writer.flush_within(WRITE_TIMEOUT) => written.is_ok(),
+            let is_flushed = tokio::select! {
+                result = writer.flush_within(WRITE_TIMEOUT) => result.is_ok(),
                 _ = &mut responses => false,
             };
-            if !written {
+            if !is_flushed {
                 break;
             }
             next = tokio::select! {
@@ -192,7 +192,7 @@ enum Event {
 /// silent interval, and closes the connection after two.
 #[derive(Default)]
 pub struct Liveness {
-    received: u64,
+    frames_received: u64,
     pinged: bool,
 }
 
@@ -209,10 +209,10 @@ pub enum LivenessAction {
 
 impl Liveness {
     /// Called once per interval with the number of frames received so far.
-    pub fn tick(&mut self, waiting: bool, received: u64) -> LivenessAction {
-        let silent = received == self.received;
-        self.received = received;
-        if !waiting || !silent {
+    pub fn tick(&mut self, has_pending: bool, frames_received: u64) -> LivenessAction {
+        let silent = frames_received == self.frames_received;
+        self.frames_received = frames_received;
+        if !has_pending || !silent {
             self.pinged = false;
             LivenessAction::Keep
         } else if self.pinged {
@@ -224,27 +224,27 @@ impl Liveness {
     }
 }
 
-fn enqueue(writer: &mut FrameWriter, pending: &Pending, next_id: &mut u64, call: Call) {
+fn enqueue(writer: &mut FrameWriter, pending: &PendingCalls, last_id: &mut u64, call: Call) {
     if call.response.is_closed() {
         return;
     }
-    *next_id += 1;
-    writer.put(&peer::CallRequest { id: *next_id, method: call.method, body: call.body });
+    *last_id += 1;
+    writer.put(&peer::CallRequest { id: *last_id, method: call.method, body: call.body });
     let mut pending = pending.lock();
     if pending.len() >= PRUNE_THRESHOLD && pending.len().is_power_of_two() {
         pending.retain(|_, response| !response.is_closed());
     }
-    pending.insert(*next_id, call.response);
+    pending.insert(*last_id, call.response);
 }
 
 async fn read_responses(
     mut reader: FrameReader,
-    pending: Pending,
-    received: Arc<AtomicU64>,
+    pending: PendingCalls,
+    frames_received: Arc<AtomicU64>,
     handler: Arc<dyn PeerHandler>,
 ) {
     let record_received = || {
-        received.fetch_add(1, Ordering::Relaxed);
+        frames_received.fetch_add(1, Ordering::Relaxed);
     };
     while let Ok(Some(response)) =
         reader.next_with_keepalive::<peer::CallResponse>(record_received).await

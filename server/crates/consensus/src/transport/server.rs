@@ -60,8 +60,8 @@ impl PeerServer {
             if negotiating.len() == NEGOTIATIONS_MAX {
                 negotiating.pop_front();
             }
-            let (slot, evicted) = oneshot::channel();
-            negotiating.push_back(slot);
+            let (eviction_handle, evicted) = oneshot::channel();
+            negotiating.push_back(eviction_handle);
             let server = self.clone();
             tokio::spawn(async move {
                 let identified = tokio::select! {

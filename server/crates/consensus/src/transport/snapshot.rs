@@ -329,7 +329,7 @@ impl SnapshotService {
             let path = directory.join(validate_file_name(&expected.name)?);
             let mut file = run_blocking(move || File::create_new(path)).await?;
             let mut remaining = expected.size;
-            let mut unsynced = 0;
+            let mut unsynced_bytes = 0;
             let mut checksum = 0;
             while remaining > 0 {
                 let data = self.next_chunk(connection).await?;
@@ -338,10 +338,10 @@ impl SnapshotService {
                 }
                 remaining -= data.len() as u64;
                 checksum = crc32c::crc32c_append(checksum, &data);
-                unsynced += data.len();
-                let needs_sync = unsynced >= SYNC_BYTES;
+                unsynced_bytes += data.len();
+                let needs_sync = unsynced_bytes >= SYNC_BYTES;
                 if needs_sync {
-                    unsynced = 0;
+                    unsynced_bytes = 0;
                 }
                 file = run_blocking(move || {
                     file.write_all(&data)?;

@@ -145,12 +145,12 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     disks[leader as usize - 1].set_blocked(true);
     // The followers form a quorum, so writes continue until the leader's disk queue is full.
     let pending_proposals = propose_concurrently(&cluster, leader);
-    let next = eventually("a new leader is elected", || {
-        let next = cluster.consensus(leader % 3 + 1).leader()?.0;
-        (next != leader).then_some(next)
+    let new_leader = eventually("a new leader is elected", || {
+        let new_leader = cluster.consensus(leader % 3 + 1).leader()?.0;
+        (new_leader != leader).then_some(new_leader)
     })
     .await;
-    for proposal in propose_concurrently(&cluster, next) {
+    for proposal in propose_concurrently(&cluster, new_leader) {
         let result = with_timeout("the next leader responds", proposal).await;
         result.unwrap().unwrap();
     }

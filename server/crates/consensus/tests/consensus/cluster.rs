@@ -41,15 +41,15 @@ pub const SLOW: u32 = 4;
 /// Longer than the transport's progress timeout.
 const SLOW_DELAY: Duration = Duration::from_secs(3);
 
-/// Polls `probe` until it returns a value. Panics with `reason` on timeout.
-pub async fn eventually<T>(reason: &str, probe: impl FnMut() -> Option<T>) -> T {
+/// Polls `probe` until it returns a value. Panics with `description` on timeout.
+pub async fn eventually<T>(description: &str, probe: impl FnMut() -> Option<T>) -> T {
     let value = eventually_or_none(probe).await;
-    value.unwrap_or_else(|| panic!("timed out waiting for: {reason}"))
+    value.unwrap_or_else(|| panic!("timed out waiting for: {description}"))
 }
 
-/// Polls until `condition` holds. Panics with `reason` on timeout.
-pub async fn wait_until(reason: &str, mut condition: impl FnMut() -> bool) {
-    eventually(reason, || condition().then_some(())).await;
+/// Polls until `condition` holds. Panics with `description` on timeout.
+pub async fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
+    eventually(description, || condition().then_some(())).await;
 }
 
 async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T> {
@@ -63,11 +63,11 @@ async fn eventually_or_none<T>(mut probe: impl FnMut() -> Option<T>) -> Option<T
     }
 }
 
-/// Awaits a future. Panics with `reason` on timeout.
-pub async fn with_timeout<T>(reason: &str, future: impl Future<Output = T>) -> T {
+/// Awaits a future. Panics with `description` on timeout.
+pub async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
     match tokio::time::timeout(TIMEOUT, future).await {
         Ok(value) => value,
-        Err(_) => panic!("timed out waiting for: {reason}"),
+        Err(_) => panic!("timed out waiting for: {description}"),
     }
 }
 
@@ -108,10 +108,10 @@ impl PeerHandler for RecordingHandler {
         .boxed()
     }
 
-    fn handle_non_peer_connection(&self, first: Bytes, mut stream: BoxedStream) {
+    fn handle_non_peer_connection(&self, prefix: Bytes, mut stream: BoxedStream) {
         let non_peer_bytes = self.non_peer_bytes.clone();
         tokio::spawn(async move {
-            let mut bytes = first.to_vec();
+            let mut bytes = prefix.to_vec();
             loop {
                 *non_peer_bytes.lock() = Some(bytes.clone());
                 if !stream.read_buf(&mut bytes).await.is_ok_and(|read| read > 0) {
@@ -242,16 +242,16 @@ impl Cluster {
     }
 
     pub async fn leader_among(&self, members: Vec<u64>) -> u64 {
-        let agreed = eventually_or_none(|| {
+        let leader = eventually_or_none(|| {
             let mut reported = members.iter().map(|member| self.consensus(*member).leader());
             let leader = reported.next()??;
-            let agreed = reported.all(|other| other == Some(leader));
+            let all_agree = reported.all(|other| other == Some(leader));
             // Followers keep reporting a stopped leader for a while.
             let is_leader = self.members.get(&leader.0)?.consensus.is_leader();
-            (agreed && is_leader).then_some(leader.0)
+            (all_agree && is_leader).then_some(leader.0)
         })
         .await;
-        agreed.unwrap_or_else(|| panic!("no agreement on a leader: {}", self.describe()))
+        leader.unwrap_or_else(|| panic!("no agreement on a leader: {}", self.describe()))
     }
 
     /// Describes all members, for failure messages.
@@ -319,7 +319,7 @@ impl Cluster {
             MembershipChange::Remove(member) => Bytes::from(format!("remove {member}")),
             _ => Bytes::from_static(b"change"),
         };
-        let changed = async {
+        let retry_loop = async {
             loop {
                 match consensus.change_membership(change, command.clone()).await {
                     Err(ChangeError::InProgress) => tokio::time::sleep(POLL_INTERVAL).await,
@@ -327,7 +327,7 @@ impl Cluster {
                 }
             }
         };
-        with_timeout("a membership change", changed).await
+        with_timeout("a membership change", retry_loop).await
     }
 
     /// Performs a linearizable read on a member, retrying during elections.

@@ -41,8 +41,8 @@ async fn a_dead_leader_is_replaced_and_returns_as_a_follower() {
     let leader = cluster.leader().await;
     cluster.propose_many(50).await;
     cluster.stop(leader).await;
-    let next = cluster.leader().await;
-    assert_ne!(next, leader);
+    let new_leader = cluster.leader().await;
+    assert_ne!(new_leader, leader);
     cluster.propose_many(50).await;
     cluster.start(leader);
     cluster.converge().await;
@@ -111,11 +111,11 @@ async fn an_isolated_leader_reports_no_leader_and_rejoins_as_a_follower() {
         "{read:?}"
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
-    let next = cluster.leader_among(others).await;
-    cluster.consensus(next).propose("during".into()).await.unwrap();
+    let new_leader = cluster.leader_among(others).await;
+    cluster.consensus(new_leader).propose("during".into()).await.unwrap();
     cluster.network.heal();
     cluster.converge().await;
-    assert_eq!(cluster.leader().await, next);
+    assert_eq!(cluster.leader().await, new_leader);
     assert_eq!(cluster.member(leader).state_machine.commands(), ["before", "during"]);
 }
 
@@ -330,8 +330,8 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
     let (cluster, log) = start_with_failing_log();
     cluster.propose("before").await;
     log.failed.store(true, Ordering::Relaxed);
-    let proposed = cluster.consensus(1).propose("after".into());
-    assert!(with_timeout("a response", proposed).await.is_err());
+    let proposal = cluster.consensus(1).propose("after".into());
+    assert!(with_timeout("a response", proposal).await.is_err());
     let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("the disk is gone"), "{message}");
     assert_eq!(cluster.member(1).state_machine.commands(), ["before"]);
@@ -340,8 +340,8 @@ async fn a_failing_log_is_fatal_and_acknowledges_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn disk_reads_of_old_entries_do_not_block_the_leader() {
     let (mut cluster, log) = start_with_failing_log();
-    let old = cluster.propose("old").await.index;
-    while !log.is_only_on_disk(old) {
+    let old_index = cluster.propose("old").await.index;
+    while !log.is_only_on_disk(old_index) {
         cluster.propose(vec![b'x'; 500_000]).await;
     }
     let references = Arc::strong_count(&log.read_lock);

@@ -188,8 +188,8 @@ async fn a_member_stops_when_its_leader_has_diverged() {
     }
     cluster.propose("another history").await;
     cluster.start(3);
-    let stopped = || cluster.fatal_error(3);
-    let reason = eventually("the member stops", stopped).await;
+    let fatal_error = || cluster.fatal_error(3);
+    let reason = eventually("the member stops", fatal_error).await;
     assert!(reason.contains("contradicts the committed"), "{reason}");
     assert_eq!(cluster.member(3).state_machine.commands(), history);
 }

@@ -134,13 +134,13 @@ async fn a_leader_that_removes_itself_steps_down() {
         "a removed leader must reject membership changes"
     );
     let others: Vec<u64> = (1..=3).filter(|member| *member != leader).collect();
-    let next = eventually("the others have a leader", || {
+    let new_leader = eventually("the others have a leader", || {
         let reported = cluster.consensus(others[0]).leader()?.0;
         (reported != leader && cluster.consensus(others[1]).leader() == Some(MemberId(reported)))
             .then_some(reported)
     })
     .await;
-    with_timeout("a proposal", cluster.consensus(next).propose("on".into())).await.unwrap();
+    with_timeout("a proposal", cluster.consensus(new_leader).propose("on".into())).await.unwrap();
     wait_for_removal_notice(&cluster, leader).await;
 }
 
@@ -156,7 +156,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
     let write_task = tokio::spawn(async move { handle.propose("acknowledged".into()).await });
-    let acknowledged = eventually("the other voter has applied the write", || {
+    let write_position = eventually("the other voter has applied the write", || {
         let member = cluster.member(removed);
         let applied = member.consensus.status().applied?;
         (member.state_machine.commands().len() == 2).then_some(applied)
@@ -171,7 +171,7 @@ async fn the_last_voter_serves_no_stale_read_after_a_removal() {
     })
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
-    assert!(read.index >= Some(acknowledged), "{read:?}");
+    assert!(read.index >= Some(write_position), "{read:?}");
     state_machine.is_blocked.store(false, Ordering::Relaxed);
     write_task.await.unwrap().unwrap();
     change_task.await.unwrap().unwrap();
@@ -191,7 +191,7 @@ async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
     state_machine.is_blocked.store(true, Ordering::Relaxed);
     let handle = consensus.clone();
     let write_task = tokio::spawn(async move { handle.propose("visible".into()).await });
-    let visible = eventually("the learner has applied the write", || {
+    let applied_on_learner = eventually("the learner has applied the write", || {
         let learner = cluster.member(2);
         let applied = learner.consensus.status().applied;
         applied.filter(|_| applied > consensus.status().applied)
@@ -199,6 +199,6 @@ async fn a_read_on_a_sole_voter_sees_what_its_learner_has_applied() {
     .await;
     let read = with_timeout("a read", consensus.read_index()).await.unwrap();
     state_machine.is_blocked.store(false, Ordering::Relaxed);
-    assert!(read.index >= Some(visible), "{read:?}");
+    assert!(read.index >= Some(applied_on_learner), "{read:?}");
     write_task.await.unwrap().unwrap();
 }

@@ -76,15 +76,15 @@ fn a_membership_payload_round_trips_with_its_command() {
     let members = membership([1, 2].into(), &[3].into());
     let payload =
         Payload::normal(Command(Bytes::from_static(b"add"))).with_membership(members.clone());
-    let read = Payload::decode(payload.encoded().clone()).unwrap();
-    assert_eq!(read.command(), Some(Bytes::from_static(b"add")));
-    assert_eq!(read.get_membership(), Some(members));
+    let decoded = Payload::decode(payload.encoded().clone()).unwrap();
+    assert_eq!(decoded.command(), Some(Bytes::from_static(b"add")));
+    assert_eq!(decoded.get_membership(), Some(members));
 }
 
 #[test]
 fn a_blank_payload_has_no_command() {
-    let read = Payload::decode(Payload::blank().encoded().clone()).unwrap();
-    assert_eq!(read.command(), None);
+    let decoded = Payload::decode(Payload::blank().encoded().clone()).unwrap();
+    assert_eq!(decoded.command(), None);
     assert_eq!(
         Payload::decode(Payload::normal(Command(Bytes::new())).encoded().clone())
             .unwrap()

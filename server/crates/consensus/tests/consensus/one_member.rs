@@ -65,8 +65,8 @@ async fn a_proposal_for_another_term_is_rejected() {
     let consensus = cluster.consensus(1);
     let term = consensus.term();
     consensus.propose_in_term("now".into(), term).await.unwrap();
-    let rejected = consensus.propose_in_term("then".into(), Term(term.0 - 1)).await.err();
-    assert_eq!(rejected, Some(ProposeError::NotLeader { leader: None }));
+    let error = consensus.propose_in_term("then".into(), Term(term.0 - 1)).await.err();
+    assert_eq!(error, Some(ProposeError::NotLeader { leader: None }));
     assert_eq!(cluster.read(1).await, ["now"]);
 }
 
@@ -75,11 +75,11 @@ async fn a_stopped_member_returns_stopped() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1).clone();
     cluster.stop(1).await;
-    let proposed = with_timeout("a response", consensus.propose("late".into())).await;
-    assert!(matches!(proposed.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
-    let in_term =
+    let result = with_timeout("a response", consensus.propose("late".into())).await;
+    assert!(matches!(result.err(), Some(ProposeError::Stopped | ProposeError::NotLeader { .. })));
+    let result =
         with_timeout("a response", consensus.propose_in_term("late".into(), Term(1))).await;
-    assert_eq!(in_term.err(), Some(ProposeError::Stopped));
+    assert_eq!(result.err(), Some(ProposeError::Stopped));
     let read = with_timeout("a response", consensus.quorum_read_index()).await;
     assert_eq!(read.err(), Some(ReadIndexError::Stopped));
 }
@@ -88,8 +88,8 @@ async fn a_stopped_member_returns_stopped() {
 async fn a_failing_state_machine_is_fatal() {
     let cluster = Cluster::with_voters(1, test_options()).await;
     let consensus = cluster.consensus(1);
-    let failed = with_timeout("a response", consensus.propose("fail".into())).await;
-    assert!(matches!(failed.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
+    let result = with_timeout("a response", consensus.propose("fail".into())).await;
+    assert!(matches!(result.err(), Some(ProposeError::Unknown | ProposeError::Stopped)));
     let message = eventually("the fatal error is reported", || cluster.fatal_error(1)).await;
     assert!(message.contains("injected failure"), "{message}");
 }

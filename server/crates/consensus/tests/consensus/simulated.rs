@@ -31,7 +31,7 @@ use super::state_machine::TestStateMachine;
 /// Forwards bytes to a member until either side closes.
 async fn forward(
     pipes: Arc<PipeNetwork>,
-    (sender_id, member): (u64, u64),
+    (sender_id, receiver_id): (u64, u64),
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
 ) {
@@ -41,7 +41,7 @@ async fn forward(
     let sending = async move {
         let mut buffer = vec![0; 16 * 1024];
         while let Ok(count @ 1..) = from.read(&mut buffer).await {
-            link.transmit(member, count).await;
+            link.transmit(receiver_id, count).await;
             let message = (Instant::now() + latency, buffer[..count].to_vec());
             if sender.send(message).is_err() {
                 return;
@@ -61,17 +61,17 @@ async fn forward(
             tokio::time::sleep_until(at).await;
             let paused = *pipes.paused.lock();
             if let Some((paused, until)) = paused
-                && [sender_id, member].contains(&paused)
+                && [sender_id, receiver_id].contains(&paused)
             {
                 tokio::time::sleep_until(until).await;
             }
-            if *pipes.inbound_blocked.lock() == Some(member)
-                || *pipes.one_way_partition.lock() == Some((sender_id, member))
+            if *pipes.inbound_blocked.lock() == Some(receiver_id)
+                || *pipes.one_way_partition.lock() == Some((sender_id, receiver_id))
             {
                 continue;
             }
             if !std::mem::take(&mut is_handshake)
-                && *pipes.blocked_after_handshake.lock() == Some(member)
+                && *pipes.blocked_after_handshake.lock() == Some(receiver_id)
             {
                 continue;
             }
@@ -370,18 +370,18 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
     }
 }
 
-/// Measures how long the cluster is leaderless after its leader stops. `is_refusing` makes the leader's address refuse
+/// Measures how long the cluster is leaderless after its leader stops. `refuses_connections` makes the leader's address refuse
 /// connections, as after a crash.
-async fn measure_outage(seed: u64, is_refusing: bool, latency: Duration) -> Duration {
+async fn measure_outage(seed: u64, refuses_connections: bool, latency: Duration) -> Duration {
     let mut cluster = SimulatedCluster::start(default_options(), latency, seed).await;
     let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
     cluster.members[&leader].propose("simulated".into()).await.unwrap();
-    if is_refusing {
+    if refuses_connections {
         cluster.pipes.listeners.lock().remove(&(leader as u16));
     }
     let stopped_at = Instant::now();
-    let dead = cluster.members.remove(&leader).unwrap();
-    dead.shutdown().await;
+    let old_leader = cluster.members.remove(&leader).unwrap();
+    old_leader.shutdown().await;
     eventually("another leader", || {
         let mut leaders = cluster.members.values().map(Consensus::leader);
         let first = leaders.next()??;
@@ -512,8 +512,8 @@ async fn a_leader_that_connects_but_gets_no_responses_is_replaced() {
 async fn a_leader_without_append_connections_steps_down() {
     let (cluster, leader) = start_with_leader(default_options(), 1).await;
     *cluster.pipes.appends_blocked.lock() = Some(leader);
-    let former = &cluster.members[&leader];
-    let next = eventually("another leader", || former.leader().filter(|next| next.0 != leader));
+    let old_leader = &cluster.members[&leader];
+    let next = eventually("another leader", || old_leader.leader().filter(|next| next.0 != leader));
     cluster.members[&next.await.0].propose("second".into()).await.unwrap();
 }
 
@@ -599,11 +599,11 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     let (cluster, leader) = start_with_leader(frequent_snapshots(), seed).await;
     let consensus = &cluster.members[&leader];
     let lagging_id = leader % 3 + 1;
-    let lagging = &cluster.members[&lagging_id];
+    let lagging_follower = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
     *cluster.pipes.inbound_blocked.lock() = Some(lagging_id);
     let writer_task = write_continuously(consensus);
-    let applied = lagging.applied_index();
+    let applied = lagging_follower.applied_index();
     eventually("the follower's next entry is purged", || {
         consensus.log_state().purged.filter(|purged| purged.index > applied)
     })
@@ -612,7 +612,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
     *cluster.pipes.inbound_blocked.lock() = None;
     wait_until("the follower catches up", || {
         let installed = state_machine.installs.load(Ordering::Relaxed) > 0;
-        installed && lagging.applied_index().0 + 20 > consensus.applied_index().0
+        installed && lagging_follower.applied_index().0 + 20 > consensus.applied_index().0
     })
     .await;
     tokio::time::sleep(Duration::from_secs(10)).await;
@@ -625,7 +625,7 @@ async fn a_member_that_needs_a_snapshot_gets_one_while_clients_write() {
 async fn a_snapshot_needs_no_new_connection() {
     let (cluster, leader) = start_with_leader(frequent_snapshots(), 1).await;
     let (lagging_id, next) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    let lagging = &cluster.members[&lagging_id];
+    let lagging_follower = &cluster.members[&lagging_id];
     let state_machine = &cluster.state_machines[&lagging_id];
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.pipes.established_only.store(true, Ordering::Relaxed);
@@ -633,7 +633,7 @@ async fn a_snapshot_needs_no_new_connection() {
     let writer_task = write_continuously(&cluster.members[&leader]);
     eventually("the follower's next entry is purged", || {
         let purged = cluster.members[&next].log_state().purged;
-        purged.filter(|purged| purged.index > lagging.applied_index())
+        purged.filter(|purged| purged.index > lagging_follower.applied_index())
     })
     .await;
     writer_task.abort();
@@ -691,13 +691,13 @@ async fn the_log_stays_bounded_if_a_follower_never_catches_up() {
         let sizes = files.map(|file| file.unwrap().metadata().map_or(0, |file| file.len()));
         sizes.sum::<u64>()
     };
-    let mut largest = 0;
+    let mut peak_bytes = 0;
     for _ in 0..40 {
         consensus.propose(vec![7; 200_000].into()).await.unwrap();
         tokio::time::sleep(Duration::from_millis(100)).await;
-        largest = largest.max(log_bytes());
+        peak_bytes = peak_bytes.max(log_bytes());
     }
-    assert!(largest < 6 * LOG_BYTES_MAX, "{largest} bytes; random_seed = {seed}");
+    assert!(peak_bytes < 6 * LOG_BYTES_MAX, "{peak_bytes} bytes; random_seed = {seed}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -708,8 +708,8 @@ async fn writes_resume_immediately_after_a_failed_leadership_transfer() {
     let target = leader % 3 + 1;
     *cluster.pipes.inbound_blocked.lock() = Some(target);
     let timeout = Duration::from_millis(300);
-    let transferred = consensus.transfer_leader(MemberId(target), timeout).await;
-    transferred.unwrap_err();
+    let result = consensus.transfer_leader(MemberId(target), timeout).await;
+    result.unwrap_err();
     let failed_at = Instant::now();
     while consensus.propose("after".into()).await.is_err() {
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -755,9 +755,9 @@ async fn followers_apply_and_read_without_waiting_for_a_heartbeat() {
         let started = Instant::now();
         cluster.members[&leader].propose("write".into()).await.unwrap();
         slowest[0] = slowest[0].max(started.elapsed());
-        let written = cluster.members[&leader].status().applied;
+        let write_position = cluster.members[&leader].status().applied;
         for consensus in cluster.members.values() {
-            consensus.wait_applied(written).await;
+            consensus.wait_applied(write_position).await;
         }
         slowest[1] = slowest[1].max(started.elapsed());
         let started = Instant::now();

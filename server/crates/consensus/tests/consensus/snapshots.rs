@@ -116,12 +116,12 @@ async fn a_new_learner_begins_with_a_snapshot() {
 }
 
 /// Adds a voter that has to catch up from a snapshot.
-async fn add_voter_via_snapshot(cluster: &Cluster, leader: u64, added: u64) {
-    for change in [AddLearner(MemberId(added)), Promote(MemberId(added))] {
+async fn add_voter_via_snapshot(cluster: &Cluster, leader: u64, new_member: u64) {
+    for change in [AddLearner(MemberId(new_member)), Promote(MemberId(new_member))] {
         cluster.change(leader, change).await.unwrap();
         cluster.converge().await;
     }
-    let installs = &cluster.member(added).state_machine.installs;
+    let installs = &cluster.member(new_member).state_machine.installs;
     assert!(installs.load(Ordering::Relaxed) >= 1);
 }
 
@@ -135,8 +135,8 @@ async fn a_leader_whose_snapshot_predates_its_log_builds_a_new_one() {
     add_voter_via_snapshot(&cluster, 1, 2).await;
     assert_eq!(cluster.member(2).state_machine.current_snapshot(), None);
 
-    let transferred = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
-    with_timeout("a transfer of leadership", transferred).await.unwrap();
+    let transfer = cluster.consensus(1).transfer_leader(MemberId(2), TIMEOUT);
+    with_timeout("a transfer of leadership", transfer).await.unwrap();
     cluster.start(3);
     add_voter_via_snapshot(&cluster, 2, 3).await;
     assert_eq!(cluster.leader().await, 2);

@@ -47,8 +47,8 @@ async fn follower_reads_are_linearizable() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     for number in 0..50 {
         cluster.propose(format!("{number}")).await;
-        let observed = cluster.read(number % 3 + 1).await.len() as u64;
-        assert!(observed > number, "a stale read on member {}", number % 3 + 1);
+        let command_count = cluster.read(number % 3 + 1).await.len() as u64;
+        assert!(command_count > number, "a stale read on member {}", number % 3 + 1);
     }
 }
 
@@ -73,7 +73,7 @@ async fn entries_are_sent_once_to_each_follower() {
 async fn application_calls_are_pipelined_and_time_out() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let caller = cluster.consensus(1).clone();
-    let hanging = {
+    let hanging_call = {
         let caller = caller.clone();
         tokio::spawn(async move {
             caller.call_peer(MemberId(2), HANG, Bytes::new(), Duration::from_millis(300)).await
@@ -87,7 +87,7 @@ async fn application_calls_are_pipelined_and_time_out() {
     for (number, response) in responses.into_iter().enumerate() {
         assert_eq!(response.unwrap()[..], (number as u32).to_le_bytes());
     }
-    assert_eq!(hanging.await.unwrap(), Err(PeerError::TimedOut));
+    assert_eq!(hanging_call.await.unwrap(), Err(PeerError::TimedOut));
     assert_eq!(
         caller.call_peer(MemberId(2), 99, Bytes::new(), TIMEOUT).await,
         Err(PeerError::Remote("no method 99".into()))
@@ -116,20 +116,20 @@ async fn leadership_is_transferred() {
     let leader = cluster.leader().await;
     let target = leader % 3 + 1;
     cluster.propose_many(100).await;
-    let old = cluster.consensus(leader);
+    let old_leader = cluster.consensus(leader);
     assert_eq!(
-        old.transfer_leader(MemberId(9), TIMEOUT).await,
+        old_leader.transfer_leader(MemberId(9), TIMEOUT).await,
         Err(TransferError::TargetNotVoter(MemberId(9)))
     );
-    old.transfer_leader(MemberId(leader), TIMEOUT).await.unwrap();
+    old_leader.transfer_leader(MemberId(leader), TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader().await, leader);
-    old.transfer_leader(MemberId(target), TIMEOUT).await.unwrap();
+    old_leader.transfer_leader(MemberId(target), TIMEOUT).await.unwrap();
     assert_eq!(cluster.leader().await, target);
     assert_eq!(
-        old.transfer_leader(MemberId(leader), TIMEOUT).await,
+        old_leader.transfer_leader(MemberId(leader), TIMEOUT).await,
         Err(TransferError::NotLeader { leader: Some(MemberId(target)) })
     );
     cluster.propose("after").await;
     cluster.converge().await;
-    wait_until("the leader change is counted", || old.counters().leader_changes >= 2).await;
+    wait_until("the leader change is counted", || old_leader.counters().leader_changes >= 2).await;
 }
