@@ -106,7 +106,7 @@ impl Telemetry {
         self.actions.with_label_values(&[action, outcome(succeeded)]).inc();
     }
 
-    /// Updates a cluster's metrics. `has_pod_monitor` says whether it has a PodMonitor.
+    /// Updates a cluster's metrics.
     pub fn record_cluster(
         &self,
         namespace: &str,

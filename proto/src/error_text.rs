@@ -147,7 +147,7 @@ etcd_errors! {
     AuthNotEnabled = FailedPrecondition, "etcdserver: authentication is not enabled";
     /// The token is unknown or has expired.
     InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
-    /// The root user or role cannot be changed while authentication is enabled, or a permission's range is invalid.
+    /// The request would remove the root user or role while authentication is enabled, or has an invalid key range.
     InvalidAuthMgmt = InvalidArgument, "etcdserver: invalid auth management";
     /// Users or roles have changed since the client logged in.
     AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";

@@ -3,7 +3,7 @@
 /// Error prefix for corrupt storage. The member still votes, and serves what it can read.
 pub const CORRUPT: &str = "metastore: storage is corrupt";
 
-/// Follows [`CORRUPT`] once a member has stopped repairing itself. The operator matches it, so do not reword it.
+/// Appended to a [`CORRUPT`] error once a member gives up on repairs. Do not reword: the operator matches on this text.
 pub const FAILING_DISK_ADVICE: &str = "this member was repaired 3 times within an hour, so its disk keeps failing: \
     replace the disk, remove the member from the cluster and add it again";
 

@@ -163,7 +163,7 @@ pub struct Call {
     reservation: Option<Box<BytesReservation>>,
 }
 
-/// The share of the client's byte limit that an in-flight request holds.
+/// The bytes that an in-flight request has reserved against its client's limit.
 struct BytesReservation {
     limits: Arc<ClientLimits>,
     client: ClientKey,

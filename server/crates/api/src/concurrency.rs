@@ -92,7 +92,7 @@ impl Session {
         self.caller.unary(rpc::DELETE_RANGE.path(), &request).await.map_err(to_clientv3_status)
     }
 
-    /// Waits until no key under `prefix` was created at or before `max_create_revision`.
+    /// Waits for the deletion of all keys under `prefix` that were created at or before `max_create_revision`.
     ///
     /// # Errors
     /// The status of the failed read or cancelled watch. Return it to the client.

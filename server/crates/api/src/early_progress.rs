@@ -35,7 +35,7 @@ impl EarlyProgress {
         self.notify_progress(remote, |prefix| prefix.starts_with(key));
     }
 
-    /// Called after a transaction from `remote` has failed. `key` is the key of its first comparison.
+    /// Called after a transaction from `remote` has failed a comparison. `key` is the key of its first comparison.
     pub fn after_conflict(&self, remote: SocketAddr, key: &[u8]) {
         self.notify_progress(remote, |prefix| key.starts_with(prefix));
     }

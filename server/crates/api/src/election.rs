@@ -84,7 +84,7 @@ pub async fn campaign(call: &Call, request: CampaignRequest) -> Result<CampaignR
     })
 }
 
-/// Streams the leader after each change. As in etcd, a failed read or watch ends the stream without an error.
+/// Yields the election's leader on each change. As in etcd, a failed read or watch ends the stream without an error.
 fn leaders(session: Session, prefix: Bytes) -> impl Stream<Item = LeaderResponse> + Send {
     let get_leader = concurrency::first_by_create_rev(&prefix, range_request::SortOrder::Ascend);
     async_stream::stream! {

@@ -107,7 +107,7 @@ async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, Requ
         if keyspace.list_budget().is_none() || !is_list(request) {
             return read_bounded(keyspace, request).await;
         }
-        // Even a page with few keys can be large. It is exempt from the list budget (the memory limit for large range
+        // Even a page with few keys can be large, so a page skips the list budget (the memory limit for large range
         // reads) only if it is small enough to read inline.
         let (reader, request) = (keyspace.reader(), request.clone());
         if let Some(response) =

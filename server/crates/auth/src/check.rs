@@ -44,7 +44,7 @@ impl LeaseKeys for Reader {
     }
 }
 
-/// The keys of one lease, which the caller has already read.
+/// For a caller that has already read the lease's keys.
 impl LeaseKeys for Vec<Bytes> {
     fn attached_keys(&self, _id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
         Ok(self.clone())

@@ -11,7 +11,7 @@ use crate::error::{ParseError, malformed};
 use crate::names::{ConstraintSubtrees, Name, address};
 use crate::signatures::{PublicKey, Signature};
 
-/// Limit on how much of a subject or OID an error quotes, since the peer controls its length.
+/// Error messages truncate a subject or OID to this length, because the peer can make it arbitrarily long.
 const QUOTED_CHARACTERS_MAX: usize = 200;
 
 /// OIDs of the extensions that restrict a certificate's use. A certificate is rejected if any of them is malformed. In

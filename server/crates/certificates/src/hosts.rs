@@ -12,7 +12,7 @@ impl Certificate {
     /// Verifies that the certificate is valid for this host name or IP address.
     ///
     /// # Errors
-    /// [`VerifyError::Invalid`], listing the names that it is valid for. Fail the handshake.
+    /// [`VerifyError::Invalid`], listing the names that the certificate is valid for. Fail the handshake.
     pub fn check_host(&self, host: &str) -> Result<(), VerifyError> {
         if self.matches_host(host) {
             return Ok(());

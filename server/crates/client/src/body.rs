@@ -17,7 +17,7 @@ use tonic::body::Body;
 pub struct ReplayBuffer(Arc<Mutex<ReplayState>>);
 
 struct ReplayState {
-    /// Messages already read, buffered until an endpoint responds.
+    /// The messages that have been read. They are buffered until an endpoint responds.
     buffered: Vec<Bytes>,
     unread: Body,
     has_response: bool,

@@ -297,7 +297,7 @@ impl Cluster {
         decode(self.send_unary(preferred, timeout, request).await?)
     }
 
-    /// Awaits `response` with an idle timeout. Returns `None` if less than 16 KiB arrives within a `timeout`.
+    /// Awaits `response` with an idle timeout. Returns `None` once less than 16 KiB arrives per `timeout`.
     pub async fn with_idle_timeout<T>(
         &self,
         timeout: Duration,
@@ -309,7 +309,7 @@ impl Cluster {
     }
 
     /// Like [`Self::invoke`], for a request that cannot fail over once sent. Returns `None` if its endpoint transfers
-    /// less than 16 KiB within a `timeout`.
+    /// less than 16 KiB per `timeout`.
     pub async fn write<Req, Resp>(
         &self,
         timeout: Duration,
@@ -362,7 +362,7 @@ impl Cluster {
         responses(response).single_message().await
     }
 
-    /// Opens a watch, which ends if its member loses the leader.
+    /// Opens a watch, which ends if the member that serves it becomes leaderless.
     ///
     /// # Errors
     /// The cluster's status, or `Unavailable` if no endpoint responded. Safe to retry.
@@ -630,7 +630,7 @@ fn token_header(token: &str) -> Result<HeaderValue, DialError> {
     HeaderValue::from_str(token).map_err(|_| DialError::Token)
 }
 
-/// Returns the body of a stream with one message. It stays open until the sender is dropped.
+/// Returns a request stream with one message. The stream stays open until the sender is dropped.
 fn open_ended_body(message: &impl Message) -> (Body, oneshot::Sender<()>) {
     let first = stream::once(std::future::ready(frame::encode(message)));
     let (keep_open, dropped) = oneshot::channel();

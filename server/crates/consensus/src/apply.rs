@@ -88,7 +88,7 @@ impl FatalReporter {
     }
 }
 
-/// A point in the applied log, used to prove that a proposal was dropped.
+/// The term of the last applied entry. Comparing two such values can prove that a proposal was dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppliedTerm {
     /// Term of the last applied entry.
@@ -574,7 +574,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         wait_for_job(self.submit(job).await).await
     }
 
-    /// Returns the latest snapshot. A follower continues from the log after installing it, so a snapshot older than
+    /// Returns the latest snapshot. A follower also needs the log entries after the snapshot, so one older than
     /// the first log entry is useless and is rebuilt. That happens if the member crashed between installing a snapshot
     /// and saving it as its own latest snapshot, or ran an older version that did not save it.
     async fn get_current_snapshot(

@@ -17,8 +17,7 @@ use crate::raft_types::{RaftVote, log_id};
 use crate::state_machine::LogPosition;
 
 /// The leader steps down after this many election timeouts without a commit. This exceeds the timeout for connecting to
-/// a peer,
-/// which is four election timeouts.
+/// a peer, which is four election timeouts.
 const STALL_ELECTION_TIMEOUTS: u32 = 5;
 /// How many election timeouts a former leader waits before it campaigns again.
 const CAMPAIGN_DELAY_ELECTION_TIMEOUTS: u32 = 3;

@@ -85,8 +85,8 @@ struct Inner {
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// Maximum lag, in entries, of the target when a leadership transfer starts. openraft rejects writes until the target
-/// has caught up, which must not take longer than an election.
+/// A leadership transfer starts once its target lags by at most this many entries. openraft rejects writes until the
+/// target has caught up, which must not take longer than an election.
 const TRANSFER_LAG_MAX: u64 = 1000;
 
 impl Consensus {
@@ -291,7 +291,7 @@ impl Consensus {
         }
     }
 
-    /// Checks that this member is the leader, and waits until it is `ready`. On failure, returns the leader to
+    /// Checks that this member is the leader, and waits until `ready` holds. On failure, returns the leader to
     /// redirect to.
     ///
     /// openraft rejects requests on a leader without a recent quorum acknowledgement. A leader that is newly elected or
@@ -405,9 +405,9 @@ impl Consensus {
     /// The read index fast path for a single-member cluster. Not used if there are learners, because a learner may
     /// apply an entry before the leader does.
     ///
-    /// Writes are applied here before they are acknowledged, so the applied position is enough, provided that position
-    /// is in the current term. Otherwise this member may still have to reapply entries that it acknowledged before a
-    /// restart.
+    /// Writes are applied here before they are acknowledged, so the applied position is enough, as long as that
+    /// position is in the current term. Otherwise this member may still have to reapply entries that it acknowledged
+    /// before a restart.
     ///
     /// Any membership change disables the fast path, for two reasons. The role is cached, and a new voter could become
     /// leader and commit before the cache is refreshed. Also, a voter that was just removed may have acknowledged

@@ -38,7 +38,7 @@ pub trait EntryLog: Send + Sync + 'static {
         false
     }
     /// If enabled, writes, syncs and completion callbacks run on the calling thread. That is cheaper than handing them
-    /// to the log's writer thread if the caller has nothing else to do.
+    /// to the log's writer thread, provided that the caller has nothing else to do.
     fn set_inline_writes(&self, _inline_writes: bool) {}
     /// Bytes queued for writing.
     fn queued_bytes(&self) -> usize {

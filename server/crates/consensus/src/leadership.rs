@@ -96,7 +96,7 @@ struct LeaderState {
     log_end_samples: [Option<LogPosition>; 2],
     /// When the second sample was taken.
     log_end_sampled_at: Option<Instant>,
-    /// While the local disk lags behind the commit index: its last synced entry, and when it last advanced.
+    /// Set while the local disk lags behind the commit index: the last synced entry, and the time of the last progress.
     disk_lag: Option<(Option<LogPosition>, Instant)>,
 }
 

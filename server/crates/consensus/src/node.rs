@@ -91,10 +91,9 @@ pub(crate) struct Node {
 /// Maps etcd's heartbeat interval and election timeout (E) to openraft's configuration.
 ///
 /// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with a shorter timeout
-/// elections would fail on slow
-/// disks and high-latency links (etcd allows E to 2E). The leader lease is `election_timeout_max` = 5/4 E. openraft's
-/// tick would poll every few milliseconds, so it is disabled in favour of [`PeriodicWork::send_heartbeat`] and
-/// [`run_election_timer`].
+/// elections would fail on slow disks and high-latency links (etcd allows E to 2E). The leader lease is
+/// `election_timeout_max` = 5/4 E. openraft's tick would poll every few milliseconds, so it is disabled in favour of
+/// [`PeriodicWork::send_heartbeat`] and [`run_election_timer`].
 pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartError> {
     let heartbeat = millis(options.heartbeat_interval);
     let election = millis(options.election_timeout);
@@ -432,8 +431,7 @@ fn timeouts(options: &ConsensusOptions) -> Timeouts {
 }
 
 /// Periodic work: sends heartbeats, publishes the status, triggers snapshots, and detects that openraft's core task has
-/// exited or
-/// that this member was removed.
+/// exited or that this member was removed.
 struct PeriodicWork {
     options: ConsensusOptions,
     raft: RaftNode,
@@ -526,7 +524,7 @@ impl PeriodicWork {
         self.leadership.membership().nodes().count() > 1
     }
 
-    /// A single member has no heartbeats to send, so the Raft thread syncs and applies inline. A write then
+    /// A single-member cluster has no heartbeats to send, so the Raft thread syncs and applies inline. A write then
     /// takes two context switches instead of five.
     fn set_single_member_mode(&self, single_member: bool) {
         if self.single_member.swap(single_member, Ordering::Relaxed) != single_member {
@@ -655,7 +653,7 @@ impl PeriodicWork {
             && purge_index <= self.applied.index().map(LogIndex)
     }
 
-    /// Whether the log exceeds even the larger limit for followers that are catching up.
+    /// Whether the log exceeds even the larger limit that applies while a follower is catching up.
     fn log_exceeds_catch_up_limit(&self) -> bool {
         let bytes_max = CATCH_UP_LOG_BYTES_FACTOR * self.options.log_bytes_max;
         let purged = self.log.state().purged.map(|purged| purged.index);

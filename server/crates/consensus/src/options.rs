@@ -9,7 +9,7 @@ use crate::recovery::StorageHealth;
 
 /// Applied entries between snapshots (etcd's `--snapshot-count`).
 pub const SNAPSHOT_ENTRIES_DEFAULT: u64 = 10_000;
-/// Entries retained after a snapshot, so that a slightly lagging follower can catch up from the log (etcd's
+/// Entries kept in the log despite a snapshot, so that a slightly lagging follower can catch up from the log (etcd's
 /// `SnapshotCatchUpEntries`).
 pub const SNAPSHOT_CATCHUP_ENTRIES_DEFAULT: u64 = 5_000;
 /// Default of [`ConsensusOptions::log_bytes_max`]: eight Raft log segments.
@@ -41,7 +41,7 @@ pub struct ConsensusOptions {
     pub snapshot_log_bytes: u64,
     /// Entries retained in the log before the last snapshot; default 5 000.
     pub snapshot_catchup_entries: u64,
-    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Logging half this many bytes
+    /// The log's size limit, which overrides `snapshot_catchup_entries`; default 512 MiB. Appending half this much
     /// triggers a snapshot, regardless of the entry count. Entries after the last snapshot are never purged.
     pub log_bytes_max: u64,
     /// Backpressure limit; default 64 MiB. It applies separately to pending proposals, to the local disk queue, and to

@@ -7,8 +7,8 @@
 //!    confirms its term with a quorum of the other voters, and sends its own vote and last log position to the member.
 //! 2. [`Recovery::CatchingUp`]: it accepts appends, does not campaign, and votes as if its log reached that position.
 //!
-//! If a repair discarded an intact log, the member still knows
-//! its vote and last position, so it starts in the second state.
+//! If a repair discarded an intact log, the member still knows its vote and last position, so it starts in the second
+//! state.
 
 use std::fmt::Debug;
 use std::io;

@@ -203,7 +203,7 @@ impl EngineDirectory {
         decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)
     }
 
-    /// Verifies the files of the live `engine`. Uses a checkpoint, because the engine would read from its caches.
+    /// Verifies the files of the live `engine`. Reads a checkpoint of it, to bypass the engine's caches.
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if a file is damaged or missing, which needs a repair. After other errors, retry later.

@@ -192,7 +192,7 @@ impl Health {
         self.record.lock().clone()
     }
 
-    /// Updates the record and persists it. Blocks on disk I/O if it has changed.
+    /// Updates the record and persists it. Blocks on disk I/O if the record has changed.
     pub(crate) fn update(&self, change: impl FnOnce(&mut HealthRecord)) -> io::Result<()> {
         change(&mut self.record.lock());
         self.persist()
@@ -303,7 +303,7 @@ impl Health {
         self.update_best_effort(|record| record.peer_urls = peer_urls);
     }
 
-    /// Records that `--force-new-cluster` has durably made this the only member. Its log is now authoritative.
+    /// Records that `--force-new-cluster` has durably made this member the only one. Its log is now authoritative.
     ///
     /// # Errors
     /// An I/O error if the record cannot be written. Do not start the member.
@@ -315,7 +315,7 @@ impl Health {
         })
     }
 
-    /// Records a scrub that found no damage. Clears `known`, the corruption on record when the scrub began, unless a
+    /// Records a scrub that found no damage. Clears `prior_corruption`, which predates the scrub, unless a
     /// repair is scheduled.
     pub fn record_clean_scrub(&self, prior_corruption: Option<&Corruption>) {
         self.update_best_effort(|record| {

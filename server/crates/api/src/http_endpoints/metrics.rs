@@ -9,7 +9,7 @@ use metastore_member::Member;
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{self, Families, METRICS, runtimes};
 
-/// Handles a scrape on the blocking pool, because it queries the storage engine's size and may visit many watch
+/// Runs on the blocking pool, because a scrape queries the storage engine's size and may visit many watch
 /// streams.
 pub(super) async fn handle(member: Arc<Member>) -> HttpResponse {
     let in_flight = InFlight::start();

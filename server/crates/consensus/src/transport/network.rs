@@ -157,7 +157,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// The timeout of a vote request. It expires just before openraft's timeout, which would not reset a dead connection.
+/// The timeout of a vote request. It expires just before openraft's, because only our timeout resets a dead connection.
 fn vote_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl() * 49 / 50
 }

@@ -158,7 +158,7 @@ async fn a_leader_whose_disk_hangs_is_replaced() {
     for proposal in pending_proposals {
         let result = with_timeout("the former leader responds", proposal).await;
         let is_running = !matches!(result.unwrap(), Err(ProposeError::Stopped));
-        assert!(is_running, "the member has stopped");
+        assert!(is_running, "the member must not stop");
     }
     cluster.converge().await;
     assert_eq!(cluster.fatal_error(leader), None);

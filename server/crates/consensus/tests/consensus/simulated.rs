@@ -370,8 +370,8 @@ async fn distant_members_do_not_keep_splitting_the_vote() {
     }
 }
 
-/// Measures how long the cluster is leaderless after its leader stops. `refuses_connections` makes the leader's address refuse
-/// connections, as after a crash.
+/// Measures how long the cluster is leaderless after its leader stops. `refuses_connections` makes the leader's address
+/// refuse connections, as after a crash.
 async fn measure_outage(seed: u64, refuses_connections: bool, latency: Duration) -> Duration {
     let mut cluster = SimulatedCluster::start(default_options(), latency, seed).await;
     let leader = eventually("a leader", || cluster.members[&1].leader()).await.0;
