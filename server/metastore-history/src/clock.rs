@@ -18,7 +18,7 @@ impl RevisionTime {
     }
 }
 
-/// Tracks the latest timestamp in Kubernetes objects. Lease renewals advance this clock every few seconds.
+/// Tracks the latest timestamp in Kubernetes objects. Renewals of Lease objects advance this clock every few seconds.
 pub struct RevisionClock {
     registry: Registry,
     time_ms: Option<i64>,

@@ -133,7 +133,7 @@ impl Cluster {
         self.call(&rpc::RANGE, request).await
     }
 
-    /// Returns the cluster's id and its newest revision. The user must be allowed to read the start of the range.
+    /// Returns the cluster's id and its newest revision. Requires read permission on the first key of `range`.
     pub async fn header(&self, range: &KeyRange) -> anyhow::Result<ResponseHeader> {
         self.header_at(range, 0).await
     }

@@ -43,7 +43,7 @@ pub struct Flags {
     /// Read only this timeline [default: the newest that has the restore point]
     #[arg(long, value_name = "NUMBER")]
     timeline: Option<u32>,
-    /// Compact only up to this revision. Match a cluster's compact revision to compare HashKV [default: the restore point]
+    /// Compact only up to this revision. To compare HashKV with a cluster, use its compact revision [default: the restore point]
     #[arg(
         long,
         value_name = "REVISION",

@@ -172,7 +172,7 @@ enum Link {
     /// A namespace in which any object was deleted, directly or by a cascade.
     AffectedNamespace(String),
     Application(String),
-    /// Correlates one command's changes across namespaces: deletions by resource, and edits by field manager.
+    /// Groups the changes of one client command across namespaces: deletions by resource, and edits by field manager.
     Command(String),
     ClusterScoped,
     AnyObject,
@@ -389,7 +389,7 @@ impl Detector {
             // Ignore edits of Helm's release records: reverting them would leave the release in a pending state. Users
             // revert an upgrade with `helm rollback` instead.
             if object.name.name.starts_with(HELM_RELEASE) {
-                // A record is created, marked as deployed, and then as superseded or uninstalling.
+                // A record's versions are: 1 created, 2 marked as deployed, 3 marked as superseded or uninstalling.
                 let is_uninstalling = if object.is_readable() {
                     object.json()["metadata"]["labels"]["status"] == "uninstalling"
                 } else {

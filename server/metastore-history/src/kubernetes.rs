@@ -372,7 +372,7 @@ impl Object<'_> {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.managed_fields)
     }
 
-    /// Returns the field manager that wrote this version: the latest entry that differs from `before`.
+    /// Returns the field manager that wrote this version: the latest `managedFields` entry that `before` does not have.
     pub fn writer(&self, before: Option<&Object>) -> Option<&FieldManager> {
         let is_new = |manager: &&FieldManager| {
             before.is_none_or(|before| !before.managers().contains(manager))

@@ -234,7 +234,7 @@ struct Planner<'a> {
     options: &'a Options,
     past: &'a PastState,
     current: &'a State,
-    /// This and the following fields cache reads from the cluster.
+    /// The fields from here on are caches of reads from the cluster.
     unselected_keys: HashMap<Bytes, Option<KeyValue>>,
     resources: HashMap<String, State>,
     /// All Kubernetes keys by object name.
@@ -415,7 +415,7 @@ impl Planner<'_> {
         (is_regenerated && !is_requested).then_some(if is_bare_pod { BARE_POD } else { TRANSIENT })
     }
 
-    /// Returns the action for one key, or as `Err` the reason why it is skipped. `None` if there is nothing to do or report.
+    /// Returns one key's action, or `Err` with the reason for skipping it. `None` if there is nothing to do or report.
     async fn action(
         &mut self,
         target: Option<&KeyValue>,

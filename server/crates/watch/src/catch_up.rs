@@ -23,7 +23,7 @@ const LOCKED_REVISIONS_MAX: usize = 64;
 /// The lock is also released if a batch must load more than this many previous values from the store.
 const LOCKED_LOADS_MAX: usize = 1024;
 
-/// The maximum number of revisions scanned per turn, so that a watcher on rarely changing keys cannot starve others.
+/// The maximum number of revisions per [`CatchUpPlan`], so that a watcher on rarely changing keys cannot starve others.
 const TURN_REVISIONS_MAX: i64 = 64 << 10;
 
 /// One catch-up turn: up to one response for each of a set of watchers, read in several batches.

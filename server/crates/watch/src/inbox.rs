@@ -38,7 +38,7 @@ pub(crate) struct TakenChanges {
     pub(crate) revisions: Vec<RevisionEvents>,
     /// All changes up to this revision have been taken.
     pub(crate) covered_revision: i64,
-    /// Changes after `covered_revision` were dropped. The hub skips to this revision, and watchers must catch up.
+    /// Set if changes after `covered_revision` were dropped. The hub skips to `resume_at`, and watchers must catch up.
     pub(crate) resume_at: Option<i64>,
 }
 

@@ -131,7 +131,7 @@ impl WatchOutput {
         WatchResponse::decode(Bytes::from(buffer)).expect("the hub encodes valid responses")
     }
 
-    /// Splits at event boundaries into responses below `limit` bytes. All but the last have `fragment` set.
+    /// Splits the response between events into fragments below `limit` bytes. All but the last have `fragment` set.
     pub(crate) fn into_fragments(self, limit: usize) -> Vec<Self> {
         let limit = limit.saturating_sub(RESPONSE_FIELDS_BYTES_MAX);
         if self.events.len() < limit {

@@ -40,7 +40,7 @@ impl StreamControl {
         self.shared.with_core(|core| core.reject(self.id, request, reason));
     }
 
-    /// Cancels a watcher, whose last response has `canceled` set. Unknown ids are ignored.
+    /// Cancels a watcher. Its last response has `canceled` set. Unknown ids are ignored.
     pub fn cancel(&self, watch_id: i64) {
         self.shared.with_core(|core| core.cancel(self.id, watch_id));
     }

@@ -142,7 +142,7 @@ impl Recorder<'_> {
                     self.archiver.report(WATCH_TASK, None);
                 }
                 _ = ticks.tick() => {
-                    // An empty file records that the archive is complete up to a later time. The first one is written
+                    // An empty file records that nothing changed up to its timestamp. The first one is written
                     // when the cluster becomes idle, and another one every `HEARTBEAT_INTERVALS` ticks.
                     is_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
                     idle_ticks += 1;

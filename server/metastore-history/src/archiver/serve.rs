@@ -107,7 +107,7 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         })
         .await
     };
-    // Check that the member belongs to the archived cluster, or another cluster's clients could read the archive.
+    // Check that the member belongs to the archived cluster, so that other clusters' clients cannot read the archive.
     let (_, end) = archiver.progress.lock().archived.context("nothing has been archived yet")?;
     anyhow::ensure!(
         member.has_position(end.position).await?,

@@ -176,7 +176,7 @@ impl Planner<'_> {
         {
             return Ok(Some(UNDECODABLE));
         }
-        // A stored CRD has the fields of v1beta1.
+        // The API server stores CRDs as v1beta1, where the field is named `webhookClientConfig`.
         let conversion = &crd["spec"]["conversion"];
         let service = &conversion
             .get("webhookClientConfig")
@@ -457,7 +457,7 @@ impl Planner<'_> {
         Ok(self.ownership_index.get_or_insert_default())
     }
 
-    /// Deletes the objects that controllers have created in a namespace that the plan deletes. Otherwise they would be orphaned.
+    /// For each namespace that the plan deletes, also deletes the objects that controllers created in it.
     pub(super) async fn delete_contents_of_deleted_namespaces(
         &mut self,
         writes: &mut Writes,
