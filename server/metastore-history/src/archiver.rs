@@ -119,9 +119,8 @@ pub async fn run(
     let location = Location::parse(&flags.to)?;
     if location.service == Service::Directory {
         use std::os::unix::fs::DirBuilderExt;
-        let created =
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(location.bucket);
-        created.with_context(|| format!("cannot create the directory {}", location.bucket))?;
+        let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(location.bucket);
+        result.with_context(|| format!("cannot create the directory {}", location.bucket))?;
     }
     let bucket = Bucket { store: location.open()?, key };
     // Fails early if the age key file contains no key.
@@ -149,10 +148,10 @@ pub async fn run(
     }
     tracing::info!(to = flags.to, is_encrypted = archiver.bucket.key.is_some(), spool = %spool_directory.display(), "archiving");
 
-    let signalled = stop_signal()?;
+    let shutdown_signal = stop_signal()?;
     let stop = CancellationToken::new();
     let deadline = async {
-        signalled.await;
+        shutdown_signal.await;
         stop.cancel();
         tokio::time::sleep(BUCKET_TIMEOUT).await;
         tracing::warn!(bytes = archiver.spool.bytes(), "stopping with changes still in the spool");
@@ -187,11 +186,11 @@ pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
 /// Records and uploads, until `stop` is cancelled and all recorded changes are in the bucket.
 async fn record_and_upload(archiver: &Archiver, stop: &CancellationToken) {
     let mut uploader = Uploader::new(archiver);
-    let spooled = archiver
+    let newest_spooled_file = archiver
         .spool
         .newest()
         .and_then(|file| archiver.bucket.decode(&file.name, &archiver.spool.read(&file)).ok());
-    let mut start = match spooled {
+    let mut start = match newest_spooled_file {
         Some(file) => Some(TimelineEnd { position: file.end(), complete_ms: file.complete_ms }),
         None => timeout(BUCKET_TIMEOUT, uploader.end()).await.ok().and_then(Result::ok).flatten(),
     };

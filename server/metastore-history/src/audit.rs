@@ -85,7 +85,7 @@ struct AuditStatus {
 }
 
 fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
-    let mut audit = Requests::new();
+    let mut requests = Requests::new();
     for line in BufReader::new(std::fs::File::open(path)?).split(b'\n') {
         // The last line may be incomplete while the log is being written.
         let Ok(event) = serde_json::from_slice::<AuditEvent>(&line?) else { continue };
@@ -105,7 +105,7 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
                 event.user.username,
                 event.source_ips.join(", ")
             );
-            audit.entry([resource, namespace, name]).or_default().push((
+            requests.entry([resource, namespace, name]).or_default().push((
                 event.verb.starts_with("delete"),
                 time.as_millisecond(),
                 user,
@@ -113,8 +113,8 @@ fn load_write_requests(path: &Path) -> anyhow::Result<Requests> {
         }
     }
     anyhow::ensure!(
-        !audit.is_empty(),
+        !requests.is_empty(),
         "the file contains no successful write in JSON format; check the audit policy and --audit-log-format"
     );
-    Ok(audit)
+    Ok(requests)
 }

@@ -211,8 +211,9 @@ impl Bucket {
 
     /// Returns the numbers of the timelines, oldest first.
     pub async fn timeline_numbers(&self) -> anyhow::Result<Vec<u32>> {
-        let top = self.store.list_with_delimiter(None).await.context("cannot list the archive")?;
-        let names = top.common_prefixes.iter().filter_map(|directory| directory.filename());
+        let listing =
+            self.store.list_with_delimiter(None).await.context("cannot list the archive")?;
+        let names = listing.common_prefixes.iter().filter_map(|directory| directory.filename());
         let mut numbers: Vec<u32> =
             names.filter(|name| name.len() == 6).filter_map(|name| name.parse().ok()).collect();
         numbers.sort_unstable();

@@ -47,19 +47,26 @@ impl RevisionClock {
 
     fn newest_timestamp(&self, event: &Event) -> Option<i64> {
         let object = self.registry.object(&event.pair)?;
-        let renewed = (object.name.resource == "leases").then(|| object.json()).and_then(|lease| {
-            Some(
-                lease["spec"]["renewTime"].as_str()?.parse::<jiff::Timestamp>().ok()?.as_second()
-                    * 1000,
-            )
-        });
+        let renewed_ms =
+            (object.name.resource == "leases").then(|| object.json()).and_then(|lease| {
+                Some(
+                    lease["spec"]["renewTime"]
+                        .as_str()?
+                        .parse::<jiff::Timestamp>()
+                        .ok()?
+                        .as_second()
+                        * 1000,
+                )
+            });
         // Ignore a Pod's `deletionTimestamp`: it is the end of the grace period, not the time of the write.
         let deleted_ms = object.deletion_ms().filter(|_| object.name.resource != "pods");
-        let managed = object.managers().iter().map(|manager| Some(manager.time?.milliseconds()));
-        let times = [renewed, deleted_ms, object.created_ms().filter(|_| event.pair.version == 1)];
+        let managed_fields_times =
+            object.managers().iter().map(|manager| Some(manager.time?.milliseconds()));
+        let times =
+            [renewed_ms, deleted_ms, object.created_ms().filter(|_| event.pair.version == 1)];
         times
             .into_iter()
-            .chain(managed)
+            .chain(managed_fields_times)
             .flatten()
             .filter(|time_ms| *time_ms <= now_ms() + MINUTE_MS)
             .max()

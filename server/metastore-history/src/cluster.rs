@@ -302,13 +302,13 @@ impl Cluster {
 
     /// Returns a revision with the digest of its events, or `None` for a compacted or future revision.
     pub async fn position(&self, revision: i64) -> anyhow::Result<Option<Position>> {
-        let all = KeyRange::all();
-        let Some(header) = self.try_header_at(&all, revision).await? else { return Ok(None) };
+        let all_keys = KeyRange::all();
+        let Some(header) = self.try_header_at(&all_keys, revision).await? else { return Ok(None) };
         // The first revision of a new store has no events. The same holds after a restore with a revision bump.
         let mut events = Vec::new();
         if revision > 1 {
-            let may_be_empty = self.try_header_at(&all, revision - 1).await?.is_none();
-            let mut watch = self.watch_with(&all, revision, false).await?;
+            let may_be_empty = self.try_header_at(&all_keys, revision - 1).await?.is_none();
+            let mut watch = self.watch_with(&all_keys, revision, false).await?;
             let limit = if may_be_empty { EMPTY_REVISION_TIMEOUT } else { IDLE_TIMEOUT };
             match timeout(limit, watch.next()).await {
                 Ok(Ok(first)) => events = first,
@@ -328,10 +328,10 @@ impl Cluster {
 
     /// Whether any revision in `archived` differs from the cluster's. Compacted revisions are skipped.
     pub async fn diverges_from(&self, archived: &History) -> anyhow::Result<bool> {
-        let (all, last) = (KeyRange::all(), archived.last_revision());
+        let (all_keys, last) = (KeyRange::all(), archived.last_revision());
         let mut next = archived.base.revision + 1;
         // Start one revision early, because events at the compact revision may be incomplete.
-        let mut watch = self.watch_with(&all, archived.base.revision, false).await?;
+        let mut watch = self.watch_with(&all_keys, archived.base.revision, false).await?;
         while next <= last {
             match timeout(IDLE_TIMEOUT, watch.next()).await.context("the watch timed out")? {
                 Ok(events) => {
@@ -344,9 +344,11 @@ impl Cluster {
                     next = end + 1;
                 }
                 Err(error) => {
-                    let Some(Compacted(oldest)) = error.downcast_ref() else { return Err(error) };
-                    next = oldest + 1;
-                    watch = self.watch_with(&all, next, false).await?;
+                    let Some(Compacted(compact_revision)) = error.downcast_ref() else {
+                        return Err(error);
+                    };
+                    next = compact_revision + 1;
+                    watch = self.watch_with(&all_keys, next, false).await?;
                 }
             }
         }
@@ -411,8 +413,8 @@ impl Cluster {
                     last = events.last().map_or(last, Event::revision);
                 }
                 Ok(Err(error)) => match error.downcast_ref() {
-                    Some(Compacted(oldest)) if last < first_revision => {
-                        (first_revision, last) = (*oldest, oldest - 1);
+                    Some(Compacted(compact_revision)) if last < first_revision => {
+                        (first_revision, last) = (*compact_revision, compact_revision - 1);
                         watch = self.watch(range, first_revision).await?;
                     }
                     _ => return Err(error),
@@ -488,10 +490,12 @@ impl Watch {
                 self.fragments.push(event);
             }
             // The next fragment may continue the last revision.
-            let partial = self.fragments.last().filter(|_| response.fragment).map(Event::revision);
-            let ready = self.fragments.partition_point(|event| Some(event.revision()) != partial);
-            if ready > 0 {
-                let rest = self.fragments.split_off(ready);
+            let partial_revision =
+                self.fragments.last().filter(|_| response.fragment).map(Event::revision);
+            let ready_count =
+                self.fragments.partition_point(|event| Some(event.revision()) != partial_revision);
+            if ready_count > 0 {
+                let rest = self.fragments.split_off(ready_count);
                 return Ok(std::mem::replace(&mut self.fragments, rest));
             }
         }

@@ -15,7 +15,7 @@ const MASK: &str = "***";
 const SHOWN_CHARACTERS: usize = 400;
 
 /// Returns an object as JSON without `managedFields`, or `None` if the value is not a readable object.
-fn object(registry: &Registry, pair: &KeyValue) -> Option<Value> {
+fn object_json(registry: &Registry, pair: &KeyValue) -> Option<Value> {
     let mut json = registry.object(pair).filter(|object| object.is_readable())?.json();
     json.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
     Some(json)
@@ -51,7 +51,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
 
 fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Vec<u8>> {
     let is_masked = is_secret(registry, pair) && !show_secrets;
-    let Some(mut json) = object(registry, pair) else {
+    let Some(mut json) = object_json(registry, pair) else {
         return (registry.object(pair).is_none() && !is_masked).then(|| pair.value.to_vec());
     };
     for (name, field) in json.as_object_mut().into_iter().flatten().filter(|_| is_masked) {
@@ -62,7 +62,7 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
                 .get_mut("annotations")
                 .and_then(Value::as_object_mut)
                 .into_iter()
-                .flat_map(|all| all.values_mut())
+                .flat_map(|annotations| annotations.values_mut())
                 .for_each(|value| *value = MASK.into()),
             _ => match field.as_object_mut() {
                 Some(data) => data.values_mut().for_each(|value| *value = MASK.into()),
@@ -99,7 +99,7 @@ pub fn lines(
     let leaves = |pair: Option<&KeyValue>| {
         let mut leaves = BTreeMap::new();
         let Some(pair) = pair else { return leaves };
-        match object(registry, pair) {
+        match object_json(registry, pair) {
             Some(json) => add_leaves(&json, String::new(), &mut leaves),
             None if registry.object(pair).is_some() => {
                 drop(leaves.insert("encrypted or CBOR".into(), printable(&pair.value)))
@@ -124,8 +124,9 @@ pub fn lines(
         let [before, after] =
             [&old, &new].map(|leaves| leaves.get(path).map_or("", String::as_str));
         // A long value is shown from shortly before its first difference.
-        let common = before.chars().zip(after.chars()).take_while(|(a, b)| a == b).count();
-        let skipped = if common > SHOWN_CHARACTERS / 2 { common - SHOWN_CHARACTERS / 8 } else { 0 };
+        let common_len = before.chars().zip(after.chars()).take_while(|(a, b)| a == b).count();
+        let skipped =
+            if common_len > SHOWN_CHARACTERS / 2 { common_len - SHOWN_CHARACTERS / 8 } else { 0 };
         for (sign, value) in [('-', old.get(path)), ('+', new.get(path))] {
             let Some(value) = value else { continue };
             let mut shown: String = value.chars().skip(skipped).take(SHOWN_CHARACTERS).collect();

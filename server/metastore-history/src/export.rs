@@ -113,8 +113,8 @@ pub async fn run(
     let save = |history: History| {
         set_step(format!("Reading changes: revision {} of {revision}", history.last_revision()));
         for Lease { id, ttl } in &history.leases {
-            let known = ttls.entry(*id).or_insert(0);
-            *known = if *ttl > 0 { *ttl } else { *known };
+            let known_ttl = ttls.entry(*id).or_insert(0);
+            *known_ttl = if *ttl > 0 { *ttl } else { *known_ttl };
         }
         Ok(write_rows(&history, &mut changes)?)
     };
@@ -125,12 +125,12 @@ pub async fn run(
     // mistakes the restored cluster for a continuation of the history.
     let revision_bump = i64::from(!flags.without.is_empty());
     let (revision, compact_revision) = (revision + revision_bump, compact_revision + revision_bump);
-    let without = flags.without.into_iter().map(OsStringExt::into_vec).collect();
+    let excluded_prefixes = flags.without.into_iter().map(OsStringExt::into_vec).collect();
     let mut store = Store {
         snapshot,
         changes,
         compact_revision,
-        without,
+        excluded_prefixes,
         last_changes: HashMap::new(),
         leases: BTreeMap::new(),
     };
@@ -189,7 +189,7 @@ struct Store {
     /// A temporary file written by [`write_rows`].
     changes: File,
     compact_revision: i64,
-    without: Vec<Vec<u8>>,
+    excluded_prefixes: Vec<Vec<u8>>,
     /// The last change to each key up to the compact revision.
     last_changes: HashMap<Vec<u8>, Revision>,
     /// The rows of the bbolt bucket `lease`.
@@ -218,7 +218,7 @@ impl Store {
 
     /// Determines which rows survive compaction and which leases to export. `ttls` comes from the change files.
     fn compact(&mut self, ttls: &HashMap<i64, i64>) -> anyhow::Result<()> {
-        let (mut last_changes, mut leased) = (HashMap::new(), HashMap::new());
+        let (mut last_changes, mut lease_by_key) = (HashMap::new(), HashMap::new());
         self.rows(&mut |row| {
             let key = row.key();
             if row.revision.main <= self.compact_revision {
@@ -230,22 +230,22 @@ impl Store {
                 };
             }
             match LeaseOnlyKeyValue::decode(row.pair)?.lease {
-                0 => leased.remove(key),
-                id => leased.insert(key.to_vec(), id),
+                0 => lease_by_key.remove(key),
+                id => lease_by_key.insert(key.to_vec(), id),
             };
             Ok(())
         })?;
         self.last_changes = last_changes;
         self.leases = self.snapshot.file.rows("lease")?.into_iter().collect();
-        for id in leased.into_values() {
-            let row = id.to_be_bytes().to_vec();
+        for id in lease_by_key.into_values() {
+            let row_key = id.to_be_bytes().to_vec();
             let ttl = match ttls.get(&id) {
                 Some(ttl) if *ttl > 0 => *ttl,
-                _ if self.leases.contains_key(&row) => continue,
+                _ if self.leases.contains_key(&row_key) => continue,
                 Some(_) => EXPIRED_TTL_SECONDS,
                 None => UNKNOWN_TTL_SECONDS,
             };
-            self.leases.insert(row, Lease { id, ttl }.encode_to_vec());
+            self.leases.insert(row_key, Lease { id, ttl }.encode_to_vec());
         }
         Ok(())
     }
@@ -264,7 +264,7 @@ impl Store {
             if name == "meta" && self.compact_revision > 0 {
                 let revision = Revision::new(self.compact_revision, 0).to_key(false);
                 rows.extend(
-                    COMPACT_REVISION_KEYS.map(|row| (row.to_vec(), revision.as_bytes().to_vec())),
+                    COMPACT_REVISION_KEYS.map(|key| (key.to_vec(), revision.as_bytes().to_vec())),
                 );
             }
             for (key, value) in &rows {
@@ -275,7 +275,9 @@ impl Store {
                     let key = row.key();
                     let is_retained = row.revision.main > self.compact_revision
                         || self.last_changes.get(key) == Some(&row.revision);
-                    if is_retained && !self.without.iter().any(|prefix| key.starts_with(prefix)) {
+                    if is_retained
+                        && !self.excluded_prefixes.iter().any(|prefix| key.starts_with(prefix))
+                    {
                         builder.row(row.revision.to_key(row.is_deletion).as_bytes(), row.pair)?;
                     }
                     Ok(())

@@ -187,7 +187,7 @@ mod tests {
             complete_ms: 9,
             is_restart: true,
         };
-        let read =
+        let decoded =
             DynamicMessage::decode(message.unwrap(), history.encode_to_vec().as_slice()).unwrap();
         let pair = serde_json::json!({"key": "aw==", "modRevision": "5"});
         let expected = serde_json::json!({
@@ -197,6 +197,6 @@ mod tests {
             "completeMs": "9",
             "isRestart": true,
         });
-        assert_eq!(serde_json::to_value(read).unwrap(), expected);
+        assert_eq!(serde_json::to_value(decoded).unwrap(), expected);
     }
 }

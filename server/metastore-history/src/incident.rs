@@ -21,9 +21,9 @@ const BURST_GAP_MS: i64 = 5 * SECOND_MS;
 const REVISIONS_PER_SECOND: i64 = 4;
 /// The minimum number of edited keys for an incident to be listed.
 const BULK_EDIT_KEYS_MIN: usize = 3;
-/// After this many edits less than `ROUTINE_MS` apart, updates of a key count as routine.
+/// After this many edits less than `ROUTINE_GAP_MS` apart, updates of a key count as routine.
 const ROUTINE_EDITS: u32 = 4;
-const ROUTINE_MS: i64 = 5 * MINUTE_MS;
+const ROUTINE_GAP_MS: i64 = 5 * MINUTE_MS;
 const SHOWN_KINDS: usize = 4;
 
 const HELM_RELEASE: &str = "sh.helm.release.v1.";
@@ -115,7 +115,7 @@ impl Incident {
             let objects = count(kinds.values().map(|(_, number, _)| number).sum(), "object");
             let scope_text = match (namespaces.first(), namespaces.len()) {
                 (None, _) => String::new(),
-                (Some(only), 1) => format!(" in {only}"),
+                (Some(namespace), 1) => format!(" in {namespace}"),
                 (_, number) => format!(" in {number} namespaces"),
             };
             let mut kinds: Vec<_> = kinds.into_values().collect();
@@ -130,8 +130,8 @@ impl Incident {
             parts.push(format!("{objects}{scope_text}: {}", kinds.join(", ")));
         }
         if let (Some(first), Some(last)) = (keys.first(), keys.last()) {
-            let common = first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count();
-            parts.push(match (keys.len(), parent(&first[..common])) {
+            let common_len = first.iter().zip(last.iter()).take_while(|(a, b)| a == b).count();
+            parts.push(match (keys.len(), parent(&first[..common_len])) {
                 (1, _) => printable(first),
                 (number, b"") => count(number, "key"),
                 (number, prefix) => format!("{number} keys under {}", printable(prefix)),
@@ -207,12 +207,12 @@ pub struct Detector {
     /// The last change with each link, keyed by `(is_edit, link)`.
     anchors: HashMap<(bool, Link), Anchor>,
     /// The incident that last deleted each key.
-    deleted: HashMap<Bytes, usize>,
+    incident_by_deleted_key: HashMap<Bytes, usize>,
     /// The time of each key's last edit, and the number of edits in quick succession.
     edits: HashMap<Bytes, (RevisionTime, u32)>,
     routinely_edited: HashSet<Bytes>,
     /// Helm's release records, before Helm marked them as `uninstalling`.
-    releases: HashMap<Bytes, (RevisionTime, KeyValue)>,
+    helm_releases: HashMap<Bytes, (RevisionTime, KeyValue)>,
 }
 
 /// A change that is not assigned to an incident yet.
@@ -235,8 +235,17 @@ impl Candidate {
 
 impl Detector {
     pub fn new(registry: Registry) -> Self {
-        let (incidents, anchors, deleted, edits, routinely_edited, releases) = Default::default();
-        Self { registry, incidents, anchors, deleted, edits, routinely_edited, releases }
+        let (incidents, anchors, incident_by_deleted_key, edits, routinely_edited, helm_releases) =
+            Default::default();
+        Self {
+            registry,
+            incidents,
+            anchors,
+            incident_by_deleted_key,
+            edits,
+            routinely_edited,
+            helm_releases,
+        }
     }
 
     /// Returns `(incident, is_significant)` pairs, oldest first. Edits of only a few keys are not significant.
@@ -396,7 +405,7 @@ impl Detector {
                     event.pair.version >= 3 || hash(&previous.value) == self.deleted_hash(key)
                 };
                 if is_uninstalling {
-                    self.releases.insert(key.clone(), (when, deep_copy(previous)));
+                    self.helm_releases.insert(key.clone(), (when, deep_copy(previous)));
                 }
                 return false;
             }
@@ -418,7 +427,7 @@ impl Detector {
             return false;
         }
         let (last, edits) = self.edits.entry(key.clone()).or_insert((when, 0));
-        *edits = if is_within(*last, when, ROUTINE_MS) { *edits + 1 } else { 1 };
+        *edits = if is_within(*last, when, ROUTINE_GAP_MS) { *edits + 1 } else { 1 };
         *last = when;
         // Repeated edits with kubectl or helm are not routine.
         let is_interactive =
@@ -434,7 +443,7 @@ impl Detector {
     /// Returns the hash of a key's value just before its last deletion.
     fn deleted_hash(&self, key: &Bytes) -> u64 {
         let incident = self
-            .deleted
+            .incident_by_deleted_key
             .get(key)
             .and_then(|index| self.incidents[self.find_root(*index)].as_ref().ok());
         incident
@@ -453,18 +462,18 @@ impl Detector {
         let when = candidate.change.when;
         if name.name.starts_with(HELM_RELEASE) {
             // Helm also deletes old records in each upgrade.
-            let release = self.releases.remove(&candidate.key);
-            let release =
-                release.filter(|(uninstalled, _)| is_within(*uninstalled, when, 2 * ROUTINE_MS));
+            let release = self.helm_releases.remove(&candidate.key);
+            let release = release
+                .filter(|(uninstalled_at, _)| is_within(*uninstalled_at, when, 2 * ROUTINE_GAP_MS));
             let is_deployed = match object.filter(|object| object.is_readable()) {
                 Some(object) => object.json()["metadata"]["labels"]["status"] == "deployed",
                 None => version <= 2,
             };
             candidate.change.is_routine = release.is_none() && !is_deployed;
-            if let Some((_, deployed)) = release {
-                candidate.change.deleted_value_hash = hash(&deployed.value);
+            if let Some((_, deployed_record)) = release {
+                candidate.change.deleted_value_hash = hash(&deployed_record.value);
                 (candidate.change.helm_release, candidate.by) =
-                    (Some(deployed), Some("helm".into()));
+                    (Some(deployed_record), Some("helm".into()));
             }
         }
         let owners = object.map_or(&[][..], Object::owners);
@@ -500,19 +509,21 @@ impl Detector {
         if candidate.change.cause.is_some() {
             return true;
         }
-        let expires = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
+        let has_ttl = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
         candidate.change.is_routine |= !owners.is_empty() && !name.is_claim()
             || owners.iter().any(|owner| owner.kind == "Pod")
             || ["certificatesigningrequests", "volumeattachments"].contains(&name.resource)
             || object.is_some_and(Object::is_automanaged)
-            || name.resource == "jobs" && object.is_some_and(expires);
+            || name.resource == "jobs" && object.is_some_and(has_ttl);
         !owners.is_empty() && name.is_controller_managed() || name.resource == "leases"
     }
 
     /// Records that a deleted key exists again. If it has its old value, the deletion was undone.
     fn record_creation(&mut self, pair: &KeyValue) {
         self.anchors.remove(&(false, Link::NamespaceOrCrd(pair.key.clone())));
-        let Some(index) = self.deleted.get(&pair.key).map(|index| self.find_root(*index)) else {
+        let Some(index) =
+            self.incident_by_deleted_key.get(&pair.key).map(|index| self.find_root(*index))
+        else {
             return;
         };
         if let Ok(incident) = &mut self.incidents[index]
@@ -598,7 +609,7 @@ impl Detector {
                 .insert((is_edit, link), Anchor { incident: index, when, key: key.clone() });
         }
         if !is_edit {
-            self.deleted.insert(key, index);
+            self.incident_by_deleted_key.insert(key, index);
         }
     }
 }
@@ -627,7 +638,7 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     if let Some((release, _)) =
         name.name.strip_prefix(HELM_RELEASE).and_then(|rest| rest.rsplit_once('.'))
     {
-        candidate.link(Link::Application(release.to_owned()), 2 * ROUTINE_MS);
+        candidate.link(Link::Application(release.to_owned()), 2 * ROUTINE_GAP_MS);
     }
     let json = object.map(Object::json).unwrap_or_default();
     let (labels, annotations) = (&json["metadata"]["labels"], &json["metadata"]["annotations"]);

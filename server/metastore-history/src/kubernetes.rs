@@ -121,8 +121,8 @@ impl Registry {
     pub fn namespace_and_crd(&self, key: &[u8]) -> impl Iterator<Item = Bytes> + use<> {
         let name = self.parse_key(key);
         let namespace = name.and_then(|name| Some(self.key(NAMESPACES, name.namespace?)));
-        let definition = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
-        namespace.into_iter().chain(definition)
+        let crd = name.and_then(|name| Some(self.key(CRDS, &name.crd_name()?)));
+        namespace.into_iter().chain(crd)
     }
 
     /// Decodes a Kubernetes object. `None` if the key-value pair is not one.
@@ -175,7 +175,7 @@ impl Registry {
 
     /// Returns the state of a PV or VolumeSnapshotContent. `None` if the object has another kind or cannot be decoded.
     pub fn volume(&self, object: &Object) -> Option<Volume> {
-        let (claims, reference, policy) = match object.name.resource {
+        let (claim_resource, reference, policy) = match object.name.resource {
             VOLUMES => (CLAIMS, "claimRef", "persistentVolumeReclaimPolicy"),
             SNAPSHOT_VOLUMES => (SNAPSHOT_CLAIMS, "volumeSnapshotRef", "deletionPolicy"),
             _ => return None,
@@ -184,7 +184,8 @@ impl Registry {
         let (spec, phase) = (&json["spec"], &json["status"]["phase"]);
         let claim = || {
             let text = |name| spec[reference][name].as_str().filter(|text| !text.is_empty());
-            let key = self.key(claims, &format!("{}/{}", text("namespace")?, text("name")?));
+            let key =
+                self.key(claim_resource, &format!("{}/{}", text("namespace")?, text("name")?));
             Some((key, text("uid")?.to_owned()))
         };
         let (driver, handle) = (&spec["csi"]["driver"], &spec["csi"]["volumeHandle"]);
@@ -237,7 +238,7 @@ impl<'a> ObjectKey<'a> {
         let plural = self.plural();
         let is_full_name = plural
             .strip_prefix(word)
-            .is_some_and(|end| ["", "s", "es"].contains(&end))
+            .is_some_and(|suffix| ["", "s", "es"].contains(&suffix))
             || word.strip_suffix('y').is_some_and(|stem| plural.strip_prefix(stem) == Some("ies"));
         // The key of a built-in resource does not contain its API group.
         let is_in_group = |group: &str| match resource_group {
@@ -250,8 +251,8 @@ impl<'a> ObjectKey<'a> {
     /// Returns the name of the CustomResourceDefinition. `None` if the resource is built in.
     pub fn crd_name(&self) -> Option<String> {
         let (group, plural) = self.resource.split_once('/')?;
-        let is_built_in = ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"];
-        (!is_built_in.contains(&group)).then(|| format!("{plural}.{group}"))
+        let built_in_groups = ["services", "apiextensions.k8s.io", "apiregistration.k8s.io"];
+        (!built_in_groups.contains(&group)).then(|| format!("{plural}.{group}"))
     }
 
     /// Whether the resource holds runtime state, which would be stale if restored.
@@ -396,8 +397,9 @@ impl Object<'_> {
         fields.remove("status");
         let metadata = fields.remove("metadata").unwrap_or_default();
         let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
-        annotations
-            .retain(|name, _| !CONTROLLER_ANNOTATIONS.iter().any(|start| name.starts_with(start)));
+        annotations.retain(|name, _| {
+            !CONTROLLER_ANNOTATIONS.iter().any(|prefix| name.starts_with(prefix))
+        });
         json!([fields, metadata["labels"], annotations])
     }
 

@@ -49,7 +49,7 @@ struct Printer<'a> {
     since_ms: i64,
     /// The UIDs of the objects that were deleted or are terminating. The API server never clears a `deletionTimestamp`,
     /// so if such an object becomes live again, it was written directly to the store.
-    deleted: HashSet<String>,
+    deleted_uids: HashSet<String>,
 }
 
 pub async fn run(
@@ -65,8 +65,9 @@ pub async fn run(
         None => (1, 0),
     };
     let audit = AuditLog::read(flags.audit_log.as_deref())?;
-    let (clock, deleted) = (RevisionClock::new(selection.registry.clone()), HashSet::new());
-    let mut printer = Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted };
+    let (clock, deleted_uids) = (RevisionClock::new(selection.registry.clone()), HashSet::new());
+    let mut printer =
+        Printer { selection, audit, json_output, lines: 0, clock, since_ms, deleted_uids };
     if since_ms > 0
         && !selection.may_include_kubernetes_objects()
         && !matches!(source, Source::Archive(_))
@@ -117,14 +118,14 @@ impl Printer<'_> {
                     timeline.start.reason
                 );
             }
-            let earlier = timeline
+            let earlier_snapshot = timeline
                 .snapshots
                 .iter()
                 .rfind(|snapshot| snapshot.time_ms < since_ms - AUDIT_TOLERANCE_MS);
             let mut after = timeline
                 .oldest_revision()
                 .max(first_revision - 1)
-                .max(earlier.map_or(0, |snapshot| snapshot.revision));
+                .max(earlier_snapshot.map_or(0, |snapshot| snapshot.revision));
             let mut print = |history: History| {
                 for changes in history.changes.iter().filter(|changes| changes.until_ms >= since_ms)
                 {
@@ -170,7 +171,7 @@ impl Printer<'_> {
         let before = previous.as_ref().and_then(|previous| registry.object(previous));
         let manager = object.as_ref().and_then(|object| object.writer(before.as_ref()));
         let manager = manager.filter(|_| !begins_deletion && !event.is_missing_previous());
-        let managed_ms = manager.and_then(|manager| manager.time).map(Time::milliseconds);
+        let manager_time_ms = manager.and_then(|manager| manager.time).map(Time::milliseconds);
         let terminating =
             object.as_ref().filter(|object| begins_deletion && object.name.resource != "pods");
         if let Some(deletion_ms) =
@@ -181,27 +182,30 @@ impl Printer<'_> {
         // The `managedFields` of a restored value name the client that wrote it long ago.
         let live_uid =
             object.as_ref().filter(|object| object.deletion_ms().is_none()).and_then(Object::uid);
-        let was_deleted = live_uid.is_some_and(|uid| self.deleted.remove(uid));
-        let earlier = before
+        let was_deleted = live_uid.is_some_and(|uid| self.deleted_uids.remove(uid));
+        let previous_entries = before
             .iter()
             .flat_map(Object::managers)
             .filter(|entry| Some(&entry.manager) == manager.map(|entry| &entry.manager));
-        let latest_ms = earlier.filter_map(|manager| manager.time).map(Time::milliseconds).max();
-        let is_stale = managed_ms.is_some_and(|managed_ms| {
-            Some(managed_ms) < latest_ms
-                || when.time_ms.is_some_and(|time_ms| managed_ms < time_ms - MINUTE_MS)
+        let previous_write_ms =
+            previous_entries.filter_map(|manager| manager.time).map(Time::milliseconds).max();
+        let is_stale = manager_time_ms.is_some_and(|manager_time_ms| {
+            Some(manager_time_ms) < previous_write_ms
+                || when.time_ms.is_some_and(|time_ms| manager_time_ms < time_ms - MINUTE_MS)
         });
         let is_direct_write =
             (object.is_some() || before.is_some()) && (is_batch || was_deleted || is_stale);
-        self.deleted.extend(
+        self.deleted_uids.extend(
             before.as_ref().filter(|_| begins_deletion).and_then(Object::uid).map(str::to_owned),
         );
         if when.time_ms.is_some_and(|time_ms| time_ms < self.since_ms) {
             return;
         }
-        let request_ms = if when.is_estimate { managed_ms.or(when.time_ms) } else { when.time_ms };
-        let user = registry.parse_key(&pair.key).zip(request_ms);
-        let user = user.and_then(|(name, time_ms)| self.audit.user(name, begins_deletion, time_ms));
+        let request_ms =
+            if when.is_estimate { manager_time_ms.or(when.time_ms) } else { when.time_ms };
+        let request = registry.parse_key(&pair.key).zip(request_ms);
+        let user =
+            request.and_then(|(name, time_ms)| self.audit.user(name, begins_deletion, time_ms));
         let line = Line {
             revision: event.revision(),
             time: when.time(),

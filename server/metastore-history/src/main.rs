@@ -273,7 +273,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         ("key", tls_key),
         ("age-key-file", &flags.age_key_file),
     ];
-    let files = files
+    let file_flags = files
         .into_iter()
         .filter_map(|(flag, file)| Some(format!("--{flag}={}", file.as_ref()?.display())));
     // Flags for the revert command that `undo` prints. Omit the password; omit the user if ETCDCTL_USER sets it.
@@ -282,7 +282,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let revert_flags = [format!("--endpoints={}", endpoints.join(","))]
         .into_iter()
         .chain(user)
-        .chain(files)
+        .chain(file_flags)
         .collect();
     let endpoints = endpoints.clone();
     let options = flags.connection.options();
@@ -366,11 +366,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Export(flags) => {
             let bucket = bucket(&flags.from)?;
             // The unfinished file is deleted when the export is dropped.
-            let exported = tokio::select! {
-                exported = export::run(flags, &bucket, &scratch_dir) => exported?,
+            let summary = tokio::select! {
+                summary = export::run(flags, &bucket, &scratch_dir) => summary?,
                 _ = archiver::stop_signal()? => anyhow::bail!("the export was interrupted"),
             };
-            print(json_output, &exported, &exported.text)
+            print(json_output, &summary, &summary.text)
         }
         Command::Completion { shell } => {
             clap_complete::generate(

@@ -39,16 +39,16 @@ pub struct PastState {
     pub warnings: Vec<String>,
     pub state: State,
     /// The Leases of the API servers at the restore point.
-    pub api_servers: State,
+    pub api_server_leases: State,
     /// Whether all API server Leases were deleted, and the history shows no API server start since the restore point.
     pub has_same_api_servers: bool,
     /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the key was deleted.
-    pub edited: HashMap<Bytes, Option<u64>>,
+    pub edit_fingerprints: HashMap<Bytes, Option<u64>>,
     /// The UIDs of volumes whose data a controller has deleted since the restore point.
-    pub reclaimed: HashSet<String>,
+    pub reclaimed_volumes: HashSet<String>,
     /// The UIDs of volumes whose deletion is in the history, so that their last state is known.
     pub observed_deletions: HashSet<String>,
-    /// Whether `reclaimed` is known to be complete.
+    /// Whether `reclaimed_volumes` is known to be complete.
     pub has_volume_history: bool,
     /// Whether the values may come from another cluster.
     pub may_be_other_cluster: bool,
@@ -61,9 +61,9 @@ impl PastState {
             time_ms,
             cause,
             warnings,
-            api_servers,
-            edited,
-            reclaimed,
+            api_server_leases,
+            edit_fingerprints,
+            reclaimed_volumes,
             observed_deletions,
         ) = Default::default();
         let (has_same_api_servers, has_volume_history, may_be_other_cluster) =
@@ -76,10 +76,10 @@ impl PastState {
             cause,
             warnings,
             state,
-            api_servers,
+            api_server_leases,
             has_same_api_servers,
-            edited,
-            reclaimed,
+            edit_fingerprints,
+            reclaimed_volumes,
             observed_deletions,
             has_volume_history,
             may_be_other_cluster,
@@ -146,11 +146,14 @@ impl RestorePointSearch<'_> {
         point: RestorePoint,
     ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
-        let leases = registry.key("leases", API_SERVER_LEASES);
+        let leases_prefix = registry.key("leases", API_SERVER_LEASES);
         let mut extended = selection.clone();
         if selection.may_include_kubernetes_objects() {
-            extended.prefixes =
-                vec![registry.key(VOLUMES, ""), registry.key(SNAPSHOT_VOLUMES, ""), leases.clone()];
+            extended.prefixes = vec![
+                registry.key(VOLUMES, ""),
+                registry.key(SNAPSHOT_VOLUMES, ""),
+                leases_prefix.clone(),
+            ];
         }
         let view = self.reader.state_at(&extended, point).await?;
         let mut past = PastState::new(selection, view.revision, view.state);
@@ -159,8 +162,8 @@ impl RestorePointSearch<'_> {
             .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
             .collect();
         past.selection.keys.extend(volumes.into_iter().filter(|key| past.state.contains_key(key)));
-        past.api_servers = past.state.clone();
-        past.api_servers.retain(|key, _| key.starts_with(&leases));
+        past.api_server_leases = past.state.clone();
+        past.api_server_leases.retain(|key, _| key.starts_with(&leases_prefix));
         past.state.retain(|key, _| past.selection.contains(key));
         past.timeline = view.timeline;
         if let RestorePoint::TimeMs(time_ms) = point {
@@ -193,7 +196,9 @@ impl RestorePointSearch<'_> {
             Err(error) if error.is::<NothingToUndo>() => Ok(past),
             before if is_deleted => before,
             Err(error) => bail!("{}; {hint}", crate::text::error_chain(&error)),
-            Ok(before) if before.edited.is_empty() && !before.state.keys().any(is_missing) => {
+            Ok(before)
+                if before.edit_fingerprints.is_empty() && !before.state.keys().any(is_missing) =>
+            {
                 Ok(past)
             }
             Ok(PastState { revision, cause, .. }) => bail!(
@@ -209,8 +214,9 @@ impl RestorePointSearch<'_> {
         let coverage =
             self.reader.revisions(&range, first, |events, when| detector.add(events, when)).await?;
         let mut incidents = detector.incidents();
-        incidents
-            .retain(|(incident, _)| self.planned_at.is_none_or(|planned| incident.id() <= planned));
+        incidents.retain(|(incident, _)| {
+            self.planned_at.is_none_or(|planned_at| incident.id() <= planned_at)
+        });
         Ok((incidents, coverage))
     }
 
@@ -251,9 +257,12 @@ impl RestorePointSearch<'_> {
         let advice =
             hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
-        let routine = if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
-        NothingToUndo(format!("{what} has no {change} since revision {oldest}{routine}; {advice}"))
-            .into()
+        let churn_note =
+            if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
+        NothingToUndo(format!(
+            "{what} has no {change} since revision {oldest}{churn_note}; {advice}"
+        ))
+        .into()
     }
 
     /// Finds a key's last deletion (or any write, with `reverts_edits`). The returned state has only the key's value
@@ -266,7 +275,7 @@ impl RestorePointSearch<'_> {
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
                     && (self.reverts_edits || selection.begins_deletion(event))
-                    && self.planned_at.is_none_or(|planned| when.revision <= planned)
+                    && self.planned_at.is_none_or(|planned_at| when.revision <= planned_at)
                 {
                     last = Some((event.clone(), when));
                 }
@@ -428,9 +437,10 @@ impl RestorePointSearch<'_> {
         if !is_range {
             keys = incident.with_cascade(keys);
         }
-        let mut chosen = selection.narrowed(keys);
+        let mut undo_selection = selection.narrowed(keys);
         if self.reverts_edits && !matches!(selection.subject, Subject::Incident(_)) {
-            (chosen.includes_subject, chosen.roots) = (true, selection.roots.clone());
+            (undo_selection.includes_subject, undo_selection.roots) =
+                (true, selection.roots.clone());
         }
         // A deletion that is still in progress will delete more objects.
         let is_namespace_or_crd = |key: &&Bytes| {
@@ -438,11 +448,13 @@ impl RestorePointSearch<'_> {
                 && !incident.is_edit
                 && registry.parse_key(key).is_some_and(|name| name.is_namespace_or_crd())
         };
-        chosen.roots.extend(chosen.keys.iter().filter(is_namespace_or_crd).cloned());
+        undo_selection
+            .roots
+            .extend(undo_selection.keys.iter().filter(is_namespace_or_crd).cloned());
 
         let cause = self.summary(incident);
         let mut past = self
-            .read_at(chosen, RestorePoint::Revision(incident.id() - 1))
+            .read_at(undo_selection, RestorePoint::Revision(incident.id() - 1))
             .await
             .with_context(|| cause.clone())?;
         let changes: Vec<_> =
@@ -474,7 +486,7 @@ impl RestorePointSearch<'_> {
         }
         for (key, change) in changes {
             past.state.extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
-            past.edited.extend(
+            past.edit_fingerprints.extend(
                 change.edit_fingerprint.map(|fingerprint| (key.clone(), Some(fingerprint))),
             );
         }
@@ -517,9 +529,13 @@ impl RestorePointSearch<'_> {
             Ok(revisions) => {
                 let (first, mut events) =
                     (revisions.first().copied().unwrap_or(1).max(1), Vec::new());
-                let collect = |all: &[Event], when: RevisionTime| {
-                    events
-                        .extend(all.iter().filter(|_| revisions.contains(&when.revision)).cloned())
+                let collect = |revision_events: &[Event], when: RevisionTime| {
+                    events.extend(
+                        revision_events
+                            .iter()
+                            .filter(|_| revisions.contains(&when.revision))
+                            .cloned(),
+                    )
                 };
                 reader.revisions(&KeyRange::all(), first, collect).await?;
                 let available: BTreeSet<_> = events.iter().map(Event::revision).collect();
@@ -548,8 +564,8 @@ impl RestorePointSearch<'_> {
         let keys = events.iter().map(|event| event.pair.key.clone()).collect();
         let mut past = PastState::new(selection.narrowed(keys), revision, State::new());
         for Event { is_deletion, pair, previous } in events {
-            let written = (!is_deletion).then(|| selection.registry.fingerprint(&pair));
-            if past.edited.insert(pair.key.clone(), written).is_none() {
+            let fingerprint = (!is_deletion).then(|| selection.registry.fingerprint(&pair));
+            if past.edit_fingerprints.insert(pair.key.clone(), fingerprint).is_none() {
                 past.state.extend(previous.map(|previous| (pair.key, previous)));
             }
         }
@@ -594,9 +610,9 @@ impl RestorePointSearch<'_> {
                     .volume(&object)
                     .is_some_and(|volume| volume.deletes_data && (volume.is_released || is_gone))
                 {
-                    past.reclaimed.extend(object.uid().map(str::to_owned));
+                    past.reclaimed_volumes.extend(object.uid().map(str::to_owned));
                 } else if !event.is_deletion {
-                    past.reclaimed.remove(object.uid().unwrap_or_default());
+                    past.reclaimed_volumes.remove(object.uid().unwrap_or_default());
                 }
             }
         };
@@ -608,24 +624,29 @@ impl RestorePointSearch<'_> {
     /// starts. This check covers the case where all identity Leases are gone, e.g. because `kube-system` was deleted.
     async fn detect_api_server_restarts(&self, past: &mut PastState) -> anyhow::Result<()> {
         let registry = &self.selection.registry;
-        let known: HashSet<_> =
-            past.api_servers.values().filter_map(|pair| registry.lease_holder(pair)).collect();
-        if known.is_empty() || past.may_be_other_cluster {
+        let known_holders: HashSet<_> = past
+            .api_server_leases
+            .values()
+            .filter_map(|pair| registry.lease_holder(pair))
+            .collect();
+        if known_holders.is_empty() || past.may_be_other_cluster {
             return Ok(());
         }
         let (range, mut has_no_leases) =
             (prefix_range(&registry.key("leases", API_SERVER_LEASES)), true);
-        let stop = |_| {
+        let stop_at_first_lease = |_| {
             has_no_leases = false;
             false
         };
-        self.reader.cluster.scan(&range, 0, true, stop).await?;
+        self.reader.cluster.scan(&range, 0, true, stop_at_first_lease).await?;
         if has_no_leases {
             let mut all_holders_known = true;
             let collect = |events: &[Event]| {
                 let mut puts = events.iter().filter(|event| !event.is_deletion);
                 all_holders_known &= puts.all(|put| {
-                    registry.lease_holder(&put.pair).is_some_and(|holder| known.contains(&holder))
+                    registry
+                        .lease_holder(&put.pair)
+                        .is_some_and(|holder| known_holders.contains(&holder))
                 });
             };
             past.has_same_api_servers =

@@ -241,7 +241,7 @@ struct Planner<'a> {
     by_name: Option<HashMap<String, Vec<Bytes>>>,
     ownership_index: Option<after::OwnershipIndex>,
     encoding_cache: encoding::EncodingCache,
-    leases: HashMap<i64, bool>,
+    is_lease_alive: HashMap<i64, bool>,
 }
 
 /// Computes the plan that restores `past`.
@@ -252,7 +252,7 @@ pub async fn plan(
     current: &State,
 ) -> anyhow::Result<Plan> {
     let (unselected_keys, resources, by_name, ownership_index, encoding_cache) = Default::default();
-    let (registry, leases) = (&past.selection.registry, HashMap::from([(0, true)]));
+    let (registry, is_lease_alive) = (&past.selection.registry, HashMap::from([(0, true)]));
     let mut planner = Planner {
         cluster,
         registry,
@@ -264,14 +264,15 @@ pub async fn plan(
         by_name,
         ownership_index,
         encoding_cache,
-        leases,
+        is_lease_alive,
     };
     past.state.values().chain(current.values()).try_for_each(|pair| registry.check_prefix(pair))?;
     planner.check_root()?;
     let (mut plan, mut writes) = (Plan::default(), Writes::new());
     let may_delete = options.exact || past.is_revert();
-    let newer = current.values().filter(|pair| may_delete && !past.state.contains_key(&pair.key));
-    for pair in past.state.values().chain(newer) {
+    let newer_pairs =
+        current.values().filter(|pair| may_delete && !past.state.contains_key(&pair.key));
+    for pair in past.state.values().chain(newer_pairs) {
         let (target, live) = (past.state.get(&pair.key), current.get(&pair.key));
         match planner.action(target, live).await? {
             None => {}
@@ -481,8 +482,9 @@ impl Planner<'_> {
         let is_same_content = matches!((&restored, &existing), (Some(restored), Some(existing)) if uids.is_some() && restored.user_fields() == existing.user_fields());
         let is_storage =
             object.is_some_and(|object| object.name.is_claim() || object.name.is_volume());
-        let is_builtin = object.is_some_and(|object| object.name.exists_in_every_namespace());
-        let edited = past.edited.get(&subject.key);
+        let is_in_every_namespace =
+            object.is_some_and(|object| object.name.exists_in_every_namespace());
+        let edit_fingerprint = past.edit_fingerprints.get(&subject.key);
         match action {
             Action::Change
                 if is_same_content && (is_storage || !options.exact && !past.is_revert()) =>
@@ -494,20 +496,20 @@ impl Planner<'_> {
                     // A recreated PVC is not equivalent, because the PV stays bound to the old PVC's UID.
                     && !is_storage
                     && !is_terminating(&existing)
-                    && (is_builtin || !options.exact && !past.is_revert()) =>
+                    && (is_in_every_namespace || !options.exact && !past.is_revert()) =>
             {
                 return reject(RECREATED);
             }
             _ if !overwrites
-                && edited.is_some_and(|edited| {
-                    *edited != live.map(|pair| registry.fingerprint(pair))
+                && edit_fingerprint.is_some_and(|edit_fingerprint| {
+                    *edit_fingerprint != live.map(|pair| registry.fingerprint(pair))
                 }) =>
             {
                 return reject(CHANGED_AGAIN);
             }
             Action::Replace if existing.as_ref().is_some_and(Object::is_placeholder) => {}
             Action::Replace if !options.exact && !past.is_revert() => return reject(REPLACED),
-            Action::Change if !overwrites && edited.is_none() => {
+            Action::Change if !overwrites && edit_fingerprint.is_none() => {
                 let is_new =
                     uids.is_none() && live.is_some_and(|pair| pair.create_revision > past.revision);
                 return reject(if is_new { REWRITTEN } else { DIFFERS });
@@ -527,10 +529,10 @@ impl Planner<'_> {
         }
 
         let lease = target.map_or(0, |pair| pair.lease);
-        if !self.leases.contains_key(&lease) {
-            self.leases.insert(lease, self.cluster.lease_ttl(lease).await?.is_some());
+        if !self.is_lease_alive.contains_key(&lease) {
+            self.is_lease_alive.insert(lease, self.cluster.lease_ttl(lease).await?.is_some());
         }
-        if !self.leases[&lease] {
+        if !self.is_lease_alive[&lease] {
             return reject(LEASE_EXPIRED);
         }
         let is_leased = lease != 0 || live.is_some_and(|pair| pair.lease != 0);

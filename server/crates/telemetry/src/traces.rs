@@ -60,14 +60,14 @@ pub fn start(options: &TraceOptions) -> Result<(), ExporterBuildError> {
         let id = KeyValue::new("service.instance.id", options.instance_id.clone());
         resource = resource.with_attribute(id);
     }
-    let root = match options.samples_per_million {
+    let root_sampler = match options.samples_per_million {
         0 => Sampler::AlwaysOff,
         samples => Sampler::TraceIdRatioBased(f64::from(samples) / MILLION),
     };
     let provider = SdkTracerProvider::builder()
         .with_batch_exporter(exporter)
         .with_resource(resource.build())
-        .with_sampler(Sampler::ParentBased(Box::new(root)))
+        .with_sampler(Sampler::ParentBased(Box::new(root_sampler)))
         .build();
     let state = State {
         tracer: provider.tracer(SCOPE),

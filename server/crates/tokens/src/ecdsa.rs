@@ -20,15 +20,15 @@ pub fn scalar_bytes(scheme: SignatureScheme) -> Option<usize> {
     }
 }
 
-/// Converts a DER signature to `r || s`, each padded to `bytes`.
-pub fn from_der(sequence: &[u8], bytes: usize) -> Option<Vec<u8>> {
+/// Converts a DER signature to `r || s`, each padded to `scalar_len`.
+pub fn from_der(sequence: &[u8], scalar_len: usize) -> Option<Vec<u8>> {
     let (_, sequence) = Any::from_der(sequence).ok()?;
     let (rest, first) = Any::from_der(sequence.data).ok()?;
     let (_, second) = Any::from_der(rest).ok()?;
-    let mut scalars = Vec::with_capacity(2 * bytes);
+    let mut scalars = Vec::with_capacity(2 * scalar_len);
     for scalar in [first.data, second.data] {
         let scalar = strip_leading_zeros(scalar);
-        scalars.resize(scalars.len() + bytes.checked_sub(scalar.len())?, 0);
+        scalars.resize(scalars.len() + scalar_len.checked_sub(scalar.len())?, 0);
         scalars.extend(scalar);
     }
     Some(scalars)

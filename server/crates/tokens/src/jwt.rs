@@ -106,7 +106,10 @@ struct Claims {
     nbf: Option<f64>,
 }
 
-fn read(options: &BTreeMap<&str, &str>, name: &str) -> Result<Option<Vec<u8>>, TokenOptionsError> {
+fn read_key(
+    options: &BTreeMap<&str, &str>,
+    name: &str,
+) -> Result<Option<Vec<u8>>, TokenOptionsError> {
     let Some(path) = options.get(name).filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
@@ -121,9 +124,9 @@ fn missing_key(detail: &str) -> TokenOptionsError {
 
 impl Keys {
     fn read(method: Method, options: &BTreeMap<&str, &str>) -> Result<Self, TokenOptionsError> {
-        let private = read(options, "priv-key")?;
-        let public = read(options, "pub-key")?;
-        let (scheme, kind) = match method {
+        let private = read_key(options, "priv-key")?;
+        let public = read_key(options, "pub-key")?;
+        let (scheme, key_type) = match method {
             Method::Asymmetric { scheme, key } => (scheme, key),
             Method::Hmac(algorithm) => {
                 let secret = private.filter(|secret| !secret.is_empty());
@@ -146,7 +149,7 @@ impl Keys {
         let configured = public.map(|file| PublicKey::from_pem(&file)).transpose();
         let configured = configured.map_err(|error| invalid_key("pub-key", &error.to_string()))?;
         for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
-            if key.as_ref().is_some_and(|key| key.algorithm != kind.as_ref()) {
+            if key.as_ref().is_some_and(|key| key.algorithm != key_type.as_ref()) {
                 return Err(invalid_key(name, "the sign-method needs a different key type"));
             }
         }
@@ -179,7 +182,7 @@ impl Keys {
                     .inspect_err(|error| tracing::error!(%error, "failed to sign a JWT token"))
                     .ok()?;
                 match ecdsa::scalar_bytes(*scheme) {
-                    Some(bytes) => ecdsa::from_der(&signature, bytes),
+                    Some(scalar_len) => ecdsa::from_der(&signature, scalar_len),
                     None => Some(signature),
                 }
             }
@@ -191,7 +194,7 @@ impl Keys {
             Self::Hmac(key) => hmac::verify(key, message.as_bytes(), signature).is_ok(),
             Self::Asymmetric { scheme, public, .. } => {
                 let signature = match ecdsa::scalar_bytes(*scheme) {
-                    Some(bytes) if signature.len() != 2 * bytes => return false,
+                    Some(scalar_len) if signature.len() != 2 * scalar_len => return false,
                     Some(_) => ecdsa::to_der(signature),
                     None => signature.to_vec(),
                 };
@@ -456,15 +459,15 @@ mod tests {
             (json!({"exp": "soon"}), false),
         ] {
             let mut claims = json!({"username": "a", "revision": 1});
-            let all = claims.as_object_mut().unwrap();
-            all.extend(times.as_object().unwrap().clone());
+            let fields = claims.as_object_mut().unwrap();
+            fields.extend(times.as_object().unwrap().clone());
             let token = provider.sign_claims(&claims).unwrap();
             assert_eq!(provider.verify(&token).is_some(), is_valid, "{claims}");
             // A tampered token is rejected.
-            let mut other = token.into_bytes();
-            let middle = other.len() / 3;
-            other[middle] = if other[middle] == b'a' { b'b' } else { b'a' };
-            assert!(provider.verify(std::str::from_utf8(&other).unwrap()).is_none());
+            let mut tampered = token.into_bytes();
+            let index = tampered.len() / 3;
+            tampered[index] = if tampered[index] == b'a' { b'b' } else { b'a' };
+            assert!(provider.verify(std::str::from_utf8(&tampered).unwrap()).is_none());
         }
         let unsigned = "eyJhbGciOiJub25lIn0.e30.";
         assert_eq!(provider.claims(unsigned).err().unwrap().to_string(), "unexpected alg \"none\"");

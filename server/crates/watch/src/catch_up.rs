@@ -94,7 +94,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
         return Ok(false);
     };
     loop {
-        let read = if plan.can_read_under_lock() {
+        let result = if plan.can_read_under_lock() {
             plan.read_batch()
         } else {
             MutexGuard::unlocked(&mut core, || plan.read_batch())
@@ -104,7 +104,7 @@ pub(crate) fn step(core: &Mutex<Core>) -> Result<bool, EngineError> {
             requeue(&mut core, &plan);
             return Ok(true);
         }
-        match read {
+        match result {
             Ok(()) if plan.should_continue() => {
                 plan.source = ChangeSource::choose(&core, plan.next, plan.to)
             }
@@ -264,17 +264,17 @@ impl CatchUpPlan {
         revision: &RevisionEvents,
         compact_revision: i64,
     ) -> Result<bool, EngineError> {
-        let before = self.bytes;
-        if before > 0 && before + memory_bytes(revision) > self.bytes_max {
+        let bytes_before = self.bytes;
+        if bytes_before > 0 && bytes_before + memory_bytes(revision) > self.bytes_max {
             return Ok(false);
         }
         self.collect(revision, compact_revision)?;
         // The estimate excludes previous values that are loaded on demand.
-        if before > 0 && self.bytes > self.bytes_max {
+        if bytes_before > 0 && self.bytes > self.bytes_max {
             for group in &mut self.groups {
                 group.builder.pop_revision(revision.revision);
             }
-            self.bytes = before;
+            self.bytes = bytes_before;
             return Ok(false);
         }
         Ok(true)
@@ -324,7 +324,7 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     // Smaller turns are bounded by the streams' queue limits.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
     let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
-    let scanned: Vec<ScanResult> = plan
+    let results: Vec<ScanResult> = plan
         .groups
         .iter_mut()
         .map(|group| ScanResult {
@@ -336,21 +336,21 @@ fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
         if !still_reading(core, planned) {
             continue;
         }
-        let scanned = &scanned[planned.group];
-        if scanned.next <= planned.next {
+        let result = &results[planned.group];
+        if result.next <= planned.next {
             // The scan ended before this watcher's revision, so it has not had its turn.
             core.reinsert(planned.watcher, planned.next, planned.ticket);
             continue;
         }
-        let events = scanned.chunk.since(planned.next);
+        let events = result.chunk.since(planned.next);
         core.watchers[planned.watcher].had_events = !events.is_empty();
         if !events.is_empty()
-            && !core.push_history(planned.watcher, scanned.next - 1, events, is_large)
+            && !core.push_history(planned.watcher, result.next - 1, events, is_large)
         {
             core.pause(planned.watcher, planned.next, planned.ticket);
             continue;
         }
-        let next = scanned.next;
+        let next = result.next;
         if next > core.dispatched_revision {
             core.sync(planned.watcher, next);
         } else {

@@ -106,10 +106,10 @@ struct StreamState {
     queue: Arc<StreamQueue>,
     watchers: HashMap<i64, WatcherKey>,
     /// The ids of watchers canceled by compaction. As in etcd, such an id stays in use until the client cancels it.
-    compacted: HashSet<i64>,
+    compacted_ids: HashSet<i64>,
     next_watch_id: i64,
     /// Watchers waiting for the queue to drain. May contain stale keys.
-    paused: Vec<WatcherKey>,
+    paused_watchers: Vec<WatcherKey>,
     progress_interval: Duration,
     is_batched: bool,
 }
@@ -196,9 +196,9 @@ impl Core {
             StreamState {
                 queue: Arc::clone(&queue),
                 watchers: HashMap::new(),
-                compacted: HashSet::new(),
+                compacted_ids: HashSet::new(),
                 next_watch_id: 0,
-                paused: Vec::new(),
+                paused_watchers: Vec::new(),
                 progress_interval,
                 is_batched,
             },
@@ -256,15 +256,15 @@ impl Core {
             return self.reject(stream_id, request, REASON_DUPLICATE_WATCH_ID.into());
         };
         let is_batched = stream.is_batched;
-        let (published, is_first_watcher) = self.inbox.add_watcher(is_batched);
+        let (published_revision, is_first_watcher) = self.inbox.add_watcher(is_batched);
         if is_first_watcher {
-            self.dispatched_revision = published;
-            self.ring.restart(published + 1);
+            self.dispatched_revision = published_revision;
+            self.ring.restart(published_revision + 1);
         }
-        let visible = published.max(self.history.revision());
+        let visible_revision = published_revision.max(self.history.revision());
         let created = WatchOutput {
             watch_id,
-            header_revision: visible,
+            header_revision: visible_revision,
             created: true,
             ..WatchOutput::default()
         };
@@ -282,7 +282,7 @@ impl Core {
             progress_notify: request.progress_notify,
             is_idle: true,
             had_events: false,
-            progress_from: if start == 0 { visible } else { start },
+            progress_from: if start == 0 { visible_revision } else { start },
             is_batched,
         });
         if let Some(stream) = self.streams.get_mut(&stream_id) {
@@ -291,15 +291,15 @@ impl Core {
         if prev_kv {
             self.add_prev_kv_watcher();
         }
-        self.start_watcher(watcher, start, visible);
+        self.start_watcher(watcher, start, visible_revision);
     }
 
     /// Syncs, queues or cancels a new watcher, depending on its start revision.
-    fn start_watcher(&mut self, watcher: WatcherKey, start: i64, visible: i64) {
+    fn start_watcher(&mut self, watcher: WatcherKey, start: i64, visible_revision: i64) {
         let compact_revision = self.history.compact_revision();
         if start == 0 {
-            self.sync(watcher, visible + 1);
-        } else if start <= visible && start < compact_revision {
+            self.sync(watcher, visible_revision + 1);
+        } else if start <= visible_revision && start < compact_revision {
             self.cancel_compacted(watcher, compact_revision);
         } else if start <= self.dispatched_revision {
             self.enqueue(watcher, start);
@@ -314,7 +314,7 @@ impl Core {
         };
         match stream.watchers.remove(&watch_id) {
             Some(watcher) => self.remove_watcher(watcher),
-            None if stream.compacted.remove(&watch_id) => {}
+            None if stream.compacted_ids.remove(&watch_id) => {}
             None => return,
         }
         let output = WatchOutput {
@@ -329,17 +329,17 @@ impl Core {
     /// Handles a progress request. The response waits until the hub has processed the currently visible revision, so
     /// that it is not older than anything the client has read from this member.
     pub(crate) fn request_progress(&mut self, stream: StreamId) {
-        let visible = self.visible_revision();
-        if self.dispatched_revision >= visible {
+        let visible_revision = self.visible_revision();
+        if self.dispatched_revision >= visible_revision {
             self.send_progress(stream);
-        } else if !self.progress_requests.contains(&(stream, visible)) {
-            self.progress_requests.push((stream, visible));
+        } else if !self.progress_requests.contains(&(stream, visible_revision)) {
+            self.progress_requests.push((stream, visible_revision));
         }
     }
 
     pub(crate) fn send_unsolicited_progress(&mut self, stream: StreamId) {
-        let watchers = self.streams.get(&stream).into_iter();
-        let mut watchers = watchers.flat_map(|stream| stream.watchers.values());
+        let state = self.streams.get(&stream).into_iter();
+        let mut watchers = state.flat_map(|stream| stream.watchers.values());
         if watchers.all(|watcher| self.watchers[*watcher].progress_notify) {
             self.request_progress(stream);
         }
@@ -437,7 +437,7 @@ impl Core {
                 (first, bytes) = (number, 0);
                 let history = Arc::clone(&core.history);
                 let wakers = std::mem::take(&mut core.wakers);
-                let loaded = MutexGuard::unlocked(core, || {
+                let load_result = MutexGuard::unlocked(core, || {
                     for waker in wakers {
                         waker.wake();
                     }
@@ -450,7 +450,7 @@ impl Core {
                     core.send_requested_progress();
                     return Ok(true);
                 }
-                loaded?;
+                load_result?;
                 // Check again, for the watchers that became synced in the meantime.
                 pending.push_front(revision);
                 core.unsync_omitted(&pending);
@@ -476,8 +476,8 @@ impl Core {
     /// The store does not publish the events of a large deletion if no watcher covers the deleted range. Unsyncs any
     /// watchers created on that range since then, so that they read the events from the history.
     fn unsync_omitted(&mut self, revisions: &VecDeque<RevisionEvents>) {
-        for omitted in revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
-            self.unsync_where(|selector| selector.range.overlaps(omitted));
+        for omitted_range in revisions.iter().filter_map(|revision| revision.omitted.as_ref()) {
+            self.unsync_where(|selector| selector.range.overlaps(omitted_range));
         }
     }
 
@@ -519,7 +519,10 @@ impl Core {
             if let Some(error) = failure {
                 return Err(error);
             }
-            bytes += encoder.with_previous.or(encoder.plain).map_or(0, |encoded| encoded.len());
+            bytes += encoder
+                .with_previous
+                .or(encoder.without_previous)
+                .map_or(0, |encoded| encoded.len());
         }
         Ok(bytes)
     }
@@ -566,7 +569,7 @@ impl Core {
         }
         let (ready, waiting) = std::mem::take(&mut self.progress_requests)
             .into_iter()
-            .partition(|(_, visible)| self.dispatched_revision >= *visible);
+            .partition(|(_, visible_revision)| self.dispatched_revision >= *visible_revision);
         self.progress_requests = waiting;
         let ready: Vec<(StreamId, i64)> = ready;
         for (stream, _) in ready {
@@ -583,14 +586,14 @@ impl Core {
 
     /// Makes the matching synced watchers catch up from the history.
     fn unsync_where(&mut self, matches: impl Fn(&Selector) -> bool) {
-        let behind: Vec<WatcherKey> = self
+        let to_unsync: Vec<WatcherKey> = self
             .watchers
             .iter()
             .filter(|(_, watcher)| matches!(watcher.state, WatcherState::Synced { .. }))
             .filter(|(_, watcher)| matches(&self.groups[watcher.group].selector))
             .map(|(key, _)| key)
             .collect();
-        for key in behind {
+        for key in to_unsync {
             let min_revision = self.unsync(key);
             self.enqueue(key, min_revision.max(self.dispatched_revision + 1));
         }
@@ -718,7 +721,7 @@ impl Core {
         if stream.queue.pause() {
             return self.reinsert(key, next, ticket);
         }
-        stream.paused.push(key);
+        stream.paused_watchers.push(key);
         self.watchers[key].state = WatcherState::Paused { next, ticket };
     }
 
@@ -727,7 +730,7 @@ impl Core {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;
         };
-        for key in std::mem::take(&mut stream.paused) {
+        for key in std::mem::take(&mut stream.paused_watchers) {
             if let Some(Watcher { state: WatcherState::Paused { next, ticket }, .. }) =
                 self.watchers.get(key)
             {
@@ -746,7 +749,7 @@ impl Core {
         events: Bytes,
         is_large_turn: bool,
     ) -> bool {
-        let turn_bytes = if is_large_turn {
+        let extra_bytes = if is_large_turn {
             self.history_bytes_max() - self.options.chunk_bytes_max()
         } else {
             0
@@ -763,7 +766,7 @@ impl Core {
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
         let accepted =
-            stream.queue.push_events(output, fragment_limit, turn_bytes, &mut self.wakers);
+            stream.queue.push_events(output, fragment_limit, extra_bytes, &mut self.wakers);
         if accepted {
             watcher.is_idle = false;
             self.responses_sent += 1;
@@ -787,7 +790,7 @@ impl Core {
         self.remove_watcher(key);
         if let Some(stream) = self.streams.get_mut(&stream) {
             stream.watchers.remove(&watch_id);
-            stream.compacted.insert(watch_id);
+            stream.compacted_ids.insert(watch_id);
         }
         let output =
             WatchOutput { watch_id, canceled: true, compact_revision, ..WatchOutput::default() };
@@ -838,8 +841,9 @@ impl Core {
 impl StreamState {
     /// Returns the requested id, or the next free one for 0. `None` if the requested id is in use.
     fn assign_watch_id(&mut self, requested: i64) -> Option<i64> {
-        let in_use =
-            |stream: &Self, id| stream.watchers.contains_key(&id) || stream.compacted.contains(&id);
+        let in_use = |stream: &Self, id| {
+            stream.watchers.contains_key(&id) || stream.compacted_ids.contains(&id)
+        };
         if requested != 0 {
             return (!in_use(self, requested)).then_some(requested);
         }
@@ -856,7 +860,7 @@ pub(crate) struct EventEncoder<'a> {
     event: &'a StoredEvent,
     /// Events at or below this revision have no `prev_kv`.
     compact_revision: i64,
-    plain: Option<Bytes>,
+    without_previous: Option<Bytes>,
     with_previous: Option<Bytes>,
 }
 
@@ -867,7 +871,7 @@ impl<'a> EventEncoder<'a> {
         Self {
             event,
             compact_revision: compact_revision.unwrap_or(0),
-            plain: None,
+            without_previous: None,
             with_previous: None,
         }
     }
@@ -882,8 +886,8 @@ impl<'a> EventEncoder<'a> {
             && !event.previous.is_none()
             && event.revision.main > self.compact_revision;
         if !prev_kv || !has_previous {
-            let plain = self.plain.get_or_insert_with(|| encode(event, None));
-            return Ok(plain.clone());
+            let encoded = self.without_previous.get_or_insert_with(|| encode(event, None));
+            return Ok(encoded.clone());
         }
         if let Some(encoded) = &self.with_previous {
             return Ok(encoded.clone());
@@ -903,8 +907,8 @@ impl<'a> EventEncoder<'a> {
 /// Adds up to 10% of jitter, so that streams opened together do not get their progress together. Derived from the
 /// stream id, to stay deterministic.
 fn with_jitter(interval: Duration, stream: StreamId) -> Duration {
-    let mixed = (stream + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    let fraction = mixed as f64 / f64::from(u32::MAX);
+    let hash = (stream + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+    let fraction = hash as f64 / f64::from(u32::MAX);
     interval + interval.mul_f64(fraction / 10.0)
 }
 
@@ -915,10 +919,11 @@ mod tests {
     #[test]
     fn jitter_is_bounded_and_varies_by_stream() {
         let interval = Duration::from_secs(600);
-        let all: HashSet<Duration> = (0..100).map(|id| with_jitter(interval, id)).collect();
-        assert!(all.len() > 90);
+        let intervals: HashSet<Duration> = (0..100).map(|id| with_jitter(interval, id)).collect();
+        assert!(intervals.len() > 90);
         assert!(
-            all.iter()
+            intervals
+                .iter()
                 .all(|jittered| *jittered >= interval && *jittered <= interval + interval / 10)
         );
     }

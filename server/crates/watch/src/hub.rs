@@ -76,8 +76,8 @@ impl Hub {
     /// Publishes committed changes up to `revision`. Call this in order from one thread, after readers can see the
     /// changes and before clients get their responses. Never waits for a client. Drops the events if there are no
     /// watchers.
-    pub fn publish(&self, committed: Vec<RevisionEvents>, revision: i64) {
-        self.shared.inbox.publish(committed, revision);
+    pub fn publish(&self, changes: Vec<RevisionEvents>, revision: i64) {
+        self.shared.inbox.publish(changes, revision);
     }
 
     /// Whether any watcher covers a key in this range. Visits all watchers.

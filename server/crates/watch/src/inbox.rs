@@ -60,7 +60,7 @@ impl Inbox {
         }
     }
 
-    pub(crate) fn publish(&self, committed: Vec<RevisionEvents>, revision: i64) {
+    pub(crate) fn publish(&self, changes: Vec<RevisionEvents>, revision: i64) {
         let mut state = self.state.lock();
         assert!(
             revision >= state.published,
@@ -73,7 +73,7 @@ impl Inbox {
             drop(state);
             return;
         }
-        for events in committed {
+        for events in changes {
             let bytes = memory_bytes(&events);
             if state.bytes + bytes > self.bytes_max && !state.pending.is_empty() {
                 state.first_dropped_revision = Some(events.revision);
@@ -134,11 +134,11 @@ impl Inbox {
         }
         state.watchers += 1;
         state.batched_watchers += usize::from(is_batched);
-        let first = state.watchers == 1;
-        if first {
+        let is_first = state.watchers == 1;
+        if is_first {
             state.clear();
         }
-        (state.published, first)
+        (state.published, is_first)
     }
 
     pub(crate) fn remove_watcher(&self, is_batched: bool) {

@@ -73,8 +73,8 @@ impl WatchOutput {
 
     /// The size of the encoded response, including its events.
     pub fn encoded_len(&self, cluster_id: u64, member_id: u64, term: u64) -> usize {
-        let header = self.header(cluster_id, member_id, term).encoded_len();
-        let mut length = 1 + prost::encoding::encoded_len_varint(header as u64) + header;
+        let header_len = self.header(cluster_id, member_id, term).encoded_len();
+        let mut length = 1 + prost::encoding::encoded_len_varint(header_len as u64) + header_len;
         if self.watch_id != 0 {
             length += int64::encoded_len(tag::WATCH_ID, &self.watch_id);
         }
@@ -83,8 +83,8 @@ impl WatchOutput {
             length += int64::encoded_len(tag::COMPACT_REVISION, &self.compact_revision);
         }
         if !self.cancel_reason.is_empty() {
-            let reason = self.cancel_reason.len();
-            length += 1 + prost::encoding::encoded_len_varint(reason as u64) + reason;
+            let reason_len = self.cancel_reason.len();
+            length += 1 + prost::encoding::encoded_len_varint(reason_len as u64) + reason_len;
         }
         length + 2 * usize::from(self.fragment) + self.events.len()
     }

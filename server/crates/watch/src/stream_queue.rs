@@ -104,12 +104,12 @@ impl StreamQueue {
 
     fn append(&self, state: &mut QueueState, output: WatchOutput, wakers: &mut Vec<Waker>) {
         // Watchers with the same range and options share one buffer of events, so charge for it once.
-        let shared = state.outputs.back().is_some_and(|last| {
+        let is_shared = state.outputs.back().is_some_and(|last| {
             last.output.events.as_ptr() == output.events.as_ptr()
                 && last.output.events.len() == output.events.len()
         });
-        let events = if shared { 0 } else { output.events.len() };
-        let cost = OUTPUT_OVERHEAD_BYTES + events;
+        let event_bytes = if is_shared { 0 } else { output.events.len() };
+        let cost = OUTPUT_OVERHEAD_BYTES + event_bytes;
         self.bytes.fetch_add(cost, Ordering::SeqCst);
         state.outputs.push_back(QueuedOutput { output, cost });
         wakers.extend(state.waker.take());
@@ -162,9 +162,9 @@ impl StreamQueue {
         if !next.output.has_events() {
             self.control_count.fetch_sub(1, Ordering::Relaxed);
         }
-        let left = self.bytes.fetch_sub(next.cost, Ordering::SeqCst) - next.cost;
+        let queued_bytes = self.bytes.fetch_sub(next.cost, Ordering::SeqCst) - next.cost;
         let drained = self.paused.load(Ordering::SeqCst)
-            && left <= self.low_watermark()
+            && queued_bytes <= self.low_watermark()
             && self.paused.swap(false, Ordering::SeqCst);
         Poll::Ready(Some((next.output, drained)))
     }

@@ -11,7 +11,7 @@ use metastore_proto::etcdserverpb::WatchCreateRequest;
 use metastore_proto::etcdserverpb::watch_create_request::FilterType;
 use metastore_watch::{Hub, HubOptions};
 
-fn filtered(request: WatchCreateRequest, filters: &[FilterType]) -> WatchCreateRequest {
+fn with_filters(request: WatchCreateRequest, filters: &[FilterType]) -> WatchCreateRequest {
     WatchCreateRequest { filters: filters.iter().map(|filter| *filter as i32).collect(), ..request }
 }
 
@@ -110,9 +110,9 @@ fn a_range_end_of_zero_is_everything_from_the_key_on() {
     store.put("a", "1");
     store.put("z", "2");
     store.run_until_idle();
-    let mut all = client.drain();
-    all.sort();
-    assert_eq!(all, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
+    let mut responses = client.drain();
+    responses.sort();
+    assert_eq!(responses, ["0 @3: PUT z=2 (3)", "1 @2: PUT a=1 (2)", "1 @3: PUT z=2 (3)"]);
 }
 
 #[test]
@@ -169,12 +169,13 @@ fn ids_of_different_streams_are_independent() {
 fn a_negative_start_revision_is_rejected_as_compacted() {
     let store = Fixture::new();
     let mut client = store.client();
-    let rejected = "-1 @1: created canceled etcdserver: mvcc: required revision has been compacted";
+    let rejection =
+        "-1 @1: created canceled etcdserver: mvcc: required revision has been compacted";
     client.stream.create(&starting_at(watch("a"), -1));
-    assert_eq!(client.drain(), [rejected]);
+    assert_eq!(client.drain(), [rejection]);
     // This takes precedence over a permission error.
     client.stream.reject(&starting_at(watch("a"), -1), "no");
-    assert_eq!(client.drain(), [rejected]);
+    assert_eq!(client.drain(), [rejection]);
 }
 
 #[test]
@@ -229,12 +230,12 @@ fn a_watch_may_start_at_the_compact_revision_even_if_it_is_a_delete() {
     // Regression test for etcd #18089 and #19179: a watch missed a deletion at the compact revision.
     let mut store = Fixture::new();
     store.put("k", "2");
-    let deleted = store.delete("k");
+    let delete_revision = store.delete("k");
     store.put("k", "4");
-    store.compact(deleted);
+    store.compact(delete_revision);
     store.collect_garbage();
     let mut client = store.client();
-    client.stream.create(&with_prev_kv(starting_at(watch("k"), deleted)));
+    client.stream.create(&with_prev_kv(starting_at(watch("k"), delete_revision)));
     store.run_until_idle();
     assert_eq!(client.drain(), ["0 @4: created", "0 @4: DELETE k (3) PUT k=4 (4)"]);
 }
@@ -266,10 +267,10 @@ fn a_future_start_revision_skips_earlier_events() {
         store.put("k", value);
     }
     store.run_until_idle();
-    let mut all = client.drain();
+    let mut responses = client.drain();
     // Progress is reported once revision 4 is reached, not before.
-    all.retain(|line| line != "-1 @4: progress");
-    assert_eq!(all, ["0 @4: PUT k=4 (4)", "0 @5: PUT k=5 (5)"]);
+    responses.retain(|line| line != "-1 @4: progress");
+    assert_eq!(responses, ["0 @4: PUT k=4 (4)", "0 @5: PUT k=5 (5)"]);
 }
 
 #[test]
@@ -356,9 +357,9 @@ fn periodic_progress_goes_to_idle_watchers_with_progress_notify() {
         ..HubOptions::default()
     });
     let mut client = store.client();
-    let notifying = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
-    client.create(&notifying("k"));
-    client.create(&notifying("x"));
+    let watch_with_progress = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
+    client.create(&watch_with_progress("k"));
+    client.create(&watch_with_progress("x"));
     client.create(&watch("k"));
     store.put("k", "2");
     store.run_until_idle();
@@ -423,24 +424,24 @@ fn fragmentation_is_opt_in_and_respects_the_limit() {
     store.apply(txn(&changes));
     store.run_until_idle();
     let responses: Vec<_> = std::iter::from_fn(|| client.next()).collect();
-    let whole: Vec<_> = responses.iter().filter(|response| response.watch_id == 0).collect();
-    let parts: Vec<_> = responses.iter().filter(|response| response.watch_id == 1).collect();
-    assert_eq!(whole.len(), 1);
-    assert!(!whole[0].fragment);
-    let flags: Vec<bool> = parts.iter().map(|response| response.fragment).collect();
+    let unfragmented: Vec<_> = responses.iter().filter(|response| response.watch_id == 0).collect();
+    let fragments: Vec<_> = responses.iter().filter(|response| response.watch_id == 1).collect();
+    assert_eq!(unfragmented.len(), 1);
+    assert!(!unfragmented[0].fragment);
+    let flags: Vec<bool> = fragments.iter().map(|response| response.fragment).collect();
     assert_eq!(flags, [true, true, false]);
-    assert!(parts.iter().all(|response| prost::Message::encoded_len(*response) < 10_000));
-    let joined: Vec<_> = parts.iter().flat_map(|response| response.events.clone()).collect();
-    assert_eq!(joined, whole[0].events);
+    assert!(fragments.iter().all(|response| prost::Message::encoded_len(*response) < 10_000));
+    let joined: Vec<_> = fragments.iter().flat_map(|response| response.events.clone()).collect();
+    assert_eq!(joined, unfragmented[0].events);
 }
 
 #[test]
 fn filters_drop_events_without_sending_empty_responses() {
     let mut store = Fixture::new();
     let mut client = store.client();
-    client.create(&filtered(watch("k"), &[FilterType::Noput]));
-    client.create(&filtered(watch("k"), &[FilterType::Nodelete]));
-    client.create(&filtered(watch("k"), &[FilterType::Nodelete, FilterType::Noput]));
+    client.create(&with_filters(watch("k"), &[FilterType::Noput]));
+    client.create(&with_filters(watch("k"), &[FilterType::Nodelete]));
+    client.create(&with_filters(watch("k"), &[FilterType::Nodelete, FilterType::Noput]));
     store.put("k", "2");
     store.run_until_idle();
     store.delete("k");
@@ -560,14 +561,17 @@ fn a_slow_client_gets_all_events_with_bounded_memory() {
         store.run_until_idle();
         client.next()
     }) {
-        record(&mut revisions, &response);
+        record_revisions(&mut revisions, &response);
     }
     let expected: Vec<i64> = (2..2_002).collect();
     assert_eq!(revisions, [expected.clone(), expected]);
     assert_eq!(store.hub.statistics().slow_watchers, 0);
 }
 
-fn record(revisions: &mut [Vec<i64>; 2], response: &metastore_proto::etcdserverpb::WatchResponse) {
+fn record_revisions(
+    revisions: &mut [Vec<i64>; 2],
+    response: &metastore_proto::etcdserverpb::WatchResponse,
+) {
     revisions[response.watch_id as usize].extend(response.events.iter().map(mod_revision));
 }
 
@@ -585,14 +589,14 @@ fn a_slow_client_that_falls_behind_compaction_is_canceled() {
         store.run_until_idle();
     }
     store.compact(190);
-    let mut all = Vec::new();
+    let mut responses = Vec::new();
     while let Some(response) = client.next() {
-        all.push(response);
+        responses.push(response);
         store.run_until_idle();
     }
-    let last = all.pop().unwrap();
+    let last = responses.pop().unwrap();
     assert_eq!(show(&last), "0 @0: canceled compact 190");
-    assert!(all.iter().all(|response| !response.canceled));
+    assert!(responses.iter().all(|response| !response.canceled));
 }
 
 #[test]
@@ -610,7 +614,7 @@ fn an_inbox_overflow_makes_all_watchers_catch_up() {
     store.run_until_idle();
     let mut revisions = [Vec::new(), Vec::new()];
     while let Some(response) = client.next() {
-        record(&mut revisions, &response);
+        record_revisions(&mut revisions, &response);
     }
     assert_eq!(revisions[0], (2..102).collect::<Vec<i64>>());
     assert_eq!(revisions[1], (30..102).collect::<Vec<i64>>());
@@ -714,7 +718,7 @@ fn the_background_threads_deliver_events() {
     client.stream.create(&starting_at(watch("k"), 2));
     client.stream.create(&watch("k"));
     let count = 5_000;
-    let reading = std::thread::spawn(move || {
+    let reader_thread = std::thread::spawn(move || {
         let mut last = [1, 2];
         while last != [count + 2, count + 2] {
             let response = client.wait_next(Duration::from_secs(30));
@@ -728,7 +732,7 @@ fn the_background_threads_deliver_events() {
     for _ in 0..count {
         store.put("k", "v");
     }
-    reading.join().unwrap();
+    reader_thread.join().unwrap();
     store.hub.close();
     for thread in threads {
         thread.join().unwrap().unwrap();

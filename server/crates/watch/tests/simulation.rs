@@ -72,11 +72,11 @@ impl Interruptions {
         done.recv_timeout(Duration::from_secs(60)).expect("the hub's lock is released");
     }
 
-    fn run_during_scan(&self, all: bool) {
-        let mut list = std::mem::take(&mut *self.during_scan.lock().unwrap());
-        let later = if all { Vec::new() } else { list.split_off(list.len() / 2) };
+    fn run_during_scan(&self, run_all: bool) {
+        let mut pending = std::mem::take(&mut *self.during_scan.lock().unwrap());
+        let later = if run_all { Vec::new() } else { pending.split_off(pending.len() / 2) };
         self.during_scan.lock().unwrap().extend(later);
-        for interruption in list {
+        for interruption in pending {
             interruption(self.hub.get().unwrap());
         }
     }
@@ -144,7 +144,7 @@ struct Watcher {
     /// The first revision whose events are still expected.
     cursor: i64,
     /// Whether the start revision was already compacted. If so, the watcher must receive only a cancellation.
-    compacted: bool,
+    is_start_compacted: bool,
     fragments: Vec<Event>,
 }
 
@@ -222,7 +222,7 @@ impl Simulation {
 
     fn step(&mut self) {
         match self.random.below(100) {
-            0..25 => self.change(),
+            0..25 => self.commit_random_changes(),
             25..38 => self.store.publish(),
             38..40 => self.store.omit_last_event(),
             40..55 => {
@@ -267,7 +267,7 @@ impl Simulation {
         self.random.pick(&["a", "a1", "a2", "b", "b/1", "c"])
     }
 
-    fn change(&mut self) {
+    fn commit_random_changes(&mut self) {
         for _ in 0..=self.random.below(4) {
             let value = "v".repeat(self.random.pick(&[1, 10, 300]));
             let request = match self.random.below(3) {
@@ -293,7 +293,7 @@ impl Simulation {
         let before = self.store.revision();
         self.store.commit(requests);
         for (revision, events) in self.store.history.range(before + 1..) {
-            let list = self.expected.entry(*revision).or_default();
+            let expected = self.expected.entry(*revision).or_default();
             let mut bytes = 0;
             for event in &events.events {
                 let previous = if event.tombstone {
@@ -303,7 +303,7 @@ impl Simulation {
                 };
                 bytes += 500 + event.key_value.0.len();
                 bytes += previous.as_ref().map_or(0, |pair| pair.0.len());
-                list.push(ExpectedEvent {
+                expected.push(ExpectedEvent {
                     key: event.key.clone(),
                     event: Event {
                         r#type: i32::from(event.tombstone),
@@ -318,10 +318,10 @@ impl Simulation {
 
     /// Runs a catch-up step with other operations interleaved.
     fn catch_up(&mut self) {
-        let mut list: Vec<Interruption> = Vec::new();
+        let mut interruptions: Vec<Interruption> = Vec::new();
         for _ in 0..self.random.below(4) {
             match self.random.below(5) {
-                0 => list.push(Box::new(|hub| {
+                0 => interruptions.push(Box::new(|hub| {
                     hub.dispatch_step().unwrap();
                 })),
                 1 => {
@@ -330,7 +330,7 @@ impl Simulation {
                     if !ids.is_empty() {
                         let id = self.random.pick(&ids);
                         let control = client.client.stream.control();
-                        list.push(Box::new(move |_| control.cancel(id)));
+                        interruptions.push(Box::new(move |_| control.cancel(id)));
                     }
                 }
                 2 => {
@@ -338,24 +338,24 @@ impl Simulation {
                     if !self.store.unpublished.is_empty() {
                         let events = std::mem::take(&mut self.store.unpublished);
                         let revision = self.store.revision();
-                        list.push(Box::new(move |hub| hub.publish(events, revision)));
+                        interruptions.push(Box::new(move |hub| hub.publish(events, revision)));
                     }
                 }
                 // Install a snapshot of all committed changes in the middle of a scan.
                 3 if self.random.chance(20) => {
                     self.store.unpublished.clear();
                     let history = self.interrupted_reader();
-                    list.push(Box::new(move |hub| hub.replace_reader(history)));
+                    interruptions.push(Box::new(move |hub| hub.replace_reader(history)));
                 }
                 _ => {
                     let reader = self.store.reader.clone();
-                    list.push(Box::new(move |_| {
+                    interruptions.push(Box::new(move |_| {
                         reader.collect_garbage_step(3).unwrap();
                     }));
                 }
             }
         }
-        self.interruptions.during_scan.lock().unwrap().extend(list);
+        self.interruptions.during_scan.lock().unwrap().extend(interruptions);
         self.store.hub.catch_up_step().unwrap();
         // If there was no scan, run the interruptions now.
         self.interruptions.run_during_scan(true);
@@ -390,10 +390,10 @@ impl Simulation {
         request.filters = self.random.pick(&[&[][..], &[], &[0], &[1], &[0, 1]]).to_vec();
         let start = request.start_revision;
         let compact_revision = self.store.reader.compact_revision();
-        let compacted = start != 0 && start < compact_revision;
+        let is_start_compacted = start != 0 && start < compact_revision;
         let client = &mut self.clients[client];
         client.client.stream.create(&request);
-        client.pending_creates.push_back((request, compacted));
+        client.pending_creates.push_back((request, is_start_compacted));
     }
 
     fn cancel(&mut self) {
@@ -403,17 +403,17 @@ impl Simulation {
     }
 
     fn compact(&mut self) {
-        let compacted = self.store.reader.compact_revision().max(0);
+        let compact_revision = self.store.reader.compact_revision().max(0);
         let revision = self.store.revision();
-        if revision > compacted {
-            let steps = self.random.below((revision - compacted) as usize) as i64;
-            self.commit([compaction(compacted + 1 + steps)]);
+        if revision > compact_revision {
+            let offset = self.random.below((revision - compact_revision) as usize) as i64;
+            self.commit([compaction(compact_revision + 1 + offset)]);
         }
     }
 
     /// Simulates installing a snapshot with changes that were never published to the hub.
     fn install_snapshot(&mut self) {
-        self.change();
+        self.commit_random_changes();
         self.store.unpublished.clear();
         self.store.hub.replace_reader(self.interrupted_reader());
     }
@@ -440,7 +440,7 @@ impl Simulation {
         let client = &mut self.clients[client];
         assert!(revision <= self.store.revision());
         if response.created {
-            let (request, compacted) =
+            let (request, is_start_compacted) =
                 client.pending_creates.pop_front().expect("a create request is pending");
             if response.canceled {
                 let range = KeyRange::new(request.key.clone(), request.range_end.clone());
@@ -457,7 +457,7 @@ impl Simulation {
                 start => start,
             };
             let watcher = Watcher {
-                compacted: compacted && request.start_revision <= revision,
+                is_start_compacted: is_start_compacted && request.start_revision <= revision,
                 request,
                 range,
                 cursor,
@@ -496,7 +496,7 @@ impl Simulation {
             .watchers
             .get_mut(&response.watch_id)
             .expect("events come between created and canceled");
-        assert!(!watcher.compacted);
+        assert!(!watcher.is_start_compacted);
         watcher.fragments.extend(response.events);
         if response.fragment {
             assert!(watcher.request.fragment);
@@ -535,7 +535,7 @@ impl Simulation {
         for client in &self.clients {
             assert!(client.pending_creates.is_empty());
             for (id, watcher) in &client.watchers {
-                assert!(!watcher.compacted);
+                assert!(!watcher.is_start_compacted);
                 let missing = expected_events(&self.expected, watcher, revision).count();
                 assert_eq!(missing, 0, "watcher {id} of {:?}", watcher.request);
             }
@@ -546,10 +546,10 @@ impl Simulation {
         for client in &mut self.clients {
             let all_caught_up =
                 client.watchers.values().all(|watcher| watcher.request.start_revision <= revision);
-            let expected = all_caught_up && !client.watchers.is_empty();
+            let expects_progress = all_caught_up && !client.watchers.is_empty();
             let responses: Vec<String> = client.client.drain();
             let progress = format!("-1 @{revision}: progress");
-            assert_eq!(responses, vec![progress; usize::from(expected)]);
+            assert_eq!(responses, vec![progress; usize::from(expects_progress)]);
         }
         self.clients.clear();
         let statistics = self.store.hub.statistics();
@@ -579,7 +579,7 @@ fn expected_events<'a>(
     let end = up_to.max(watcher.cursor - 1) + 1;
     expected
         .range(watcher.cursor..end)
-        .flat_map(|(_, list)| list)
+        .flat_map(|(_, events)| events)
         .filter(|change| watcher.range.contains(&change.key))
         // NOPUT is 0 and drops type 0, NODELETE is 1 and drops type 1.
         .filter(|change| !watcher.request.filters.contains(&change.event.r#type))

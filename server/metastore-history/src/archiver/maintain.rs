@@ -56,7 +56,7 @@ pub async fn run(archiver: &Archiver) {
         }
         listing.take_if(|_| is_new_timeline);
 
-        let snapshot = async {
+        let snapshot_if_due = async {
             let access_version = format!(
                 "{}-{}",
                 archiver.cluster.auth_version().await?,
@@ -93,7 +93,7 @@ pub async fn run(archiver: &Archiver) {
             }
             anyhow::Ok(())
         };
-        let error = snapshot.await.err();
+        let error = snapshot_if_due.await.err();
         archiver.report(SNAPSHOT_TASK, error.as_ref());
         // Exponential backoff: a failed snapshot can cost the cluster as much as a successful one.
         failures = if error.is_some() { failures + 1 } else { 0 };
@@ -115,9 +115,9 @@ pub async fn run(archiver: &Archiver) {
                 }
                 list(archiver, number).await
             };
-            let cleaned = clean_up.await;
-            archiver.report(CLEANUP_TASK, cleaned.as_ref().err());
-            listing = cleaned.ok();
+            let result = clean_up.await;
+            archiver.report(CLEANUP_TASK, result.as_ref().err());
+            listing = result.ok();
         }
     }
 }
@@ -143,15 +143,16 @@ fn is_snapshot_due(
     access_version: &str,
 ) -> bool {
     let Some(last) = timeline.snapshots.last() else { return true };
-    let later = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
-    let bytes = later.map(|file| file.bytes).sum::<u64>() + newer_bytes;
-    let merges = if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO { 1 } else { MERGES_PER_SNAPSHOT };
+    let later_files = timeline.changes.iter().filter(|file| file.first_revision > last.revision);
+    let bytes = later_files.map(|file| file.bytes).sum::<u64>() + newer_bytes;
+    let merge_intervals =
+        if bytes >= last.bytes * SNAPSHOT_SIZE_RATIO { 1 } else { MERGES_PER_SNAPSHOT };
     // An auth change requires a snapshot, because change files contain no auth data. Rotating the encryption keys also
     // requires a snapshot, so that the old keys can be retired.
     last.access_version != access_version
         || revision > last.revision
             // Clock skew can put the last snapshot's timestamp in the future.
-            && (now_ms() - last.time_ms).abs() >= milliseconds(archiver.merge_interval * merges)
+            && (now_ms() - last.time_ms).abs() >= milliseconds(archiver.merge_interval * merge_intervals)
 }
 
 async fn take_snapshot(
@@ -189,20 +190,20 @@ async fn take_snapshot(
 /// Returns the effective retention, and stores it with the archive. A rejected `--retention` is reported, but does not
 /// stop the archiver, because stopping would lose changes.
 async fn retention_ms(archiver: &Archiver) -> anyhow::Result<i64> {
-    let stored = archiver.bucket.retention_ms().await?;
+    let stored_ms = archiver.bucket.retention_ms().await?;
     let requested_ms =
-        archiver.retention.map(milliseconds).or(stored).unwrap_or(DEFAULT_RETENTION_MS);
+        archiver.retention.map(milliseconds).or(stored_ms).unwrap_or(DEFAULT_RETENTION_MS);
     let longer_stored_ms =
-        stored.filter(|stored| *stored > requested_ms && !archiver.may_shorten_retention);
-    let rejection = longer_stored_ms.map(|stored| {
+        stored_ms.filter(|stored_ms| *stored_ms > requested_ms && !archiver.may_shorten_retention);
+    let rejection = longer_stored_ms.map(|stored_ms| {
         anyhow::anyhow!(
             "--retention={} is shorter than the archive's retention, {}, which stays in force; pass --shorten-retention to delete the older files",
             format_duration(requested_ms),
-            format_duration(stored)
+            format_duration(stored_ms)
         )
     });
     archiver.report(RETENTION_TASK, rejection.as_ref());
-    if longer_stored_ms.is_none() && stored != Some(requested_ms) {
+    if longer_stored_ms.is_none() && stored_ms != Some(requested_ms) {
         archiver.bucket.write_retention(requested_ms).await?;
     }
     Ok(longer_stored_ms.unwrap_or(requested_ms))
@@ -251,7 +252,7 @@ async fn delete(bucket: &Bucket, names: Vec<String>, log: impl Fn(&str)) -> anyh
 /// Merges the small files written before `before_ms`. A corrupt file is kept, and a new merged file starts after it.
 async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
     let bucket = &timeline.bucket;
-    let small: Vec<_> = timeline
+    let small_files: Vec<_> = timeline
         .changes
         .iter()
         .filter(|file| !file.is_merged)
@@ -259,13 +260,14 @@ async fn merge(timeline: &Timeline, before_ms: i64) -> anyhow::Result<()> {
         .collect();
     // Merged files cover the revisions in `(start, end]` without a gap.
     let (mut start, mut end) = (0, 0);
-    if let Some(last) = timeline.changes.iter().rfind(|file| file.is_merged && !small.is_empty())
+    if let Some(last) =
+        timeline.changes.iter().rfind(|file| file.is_merged && !small_files.is_empty())
         && let Some(last) = read_if_intact(bucket, &last.name).await?
     {
         (start, end) = (last.base.revision, last.last_revision());
     }
     let (mut merged, mut bytes, mut names): (Option<History>, _, _) = (None, 0, Vec::new());
-    for file in small {
+    for file in small_files {
         let Some(mut history) = read_if_intact(bucket, &file.name).await? else { continue };
         // A file that begins before `start` may fill a gap between merged files, so it is kept until it expires.
         let is_covered = history.base.revision >= start;
@@ -354,10 +356,11 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             |later: &Timeline| later.start.time_ms <= cutoff_ms && !later.snapshots.is_empty();
         // If a snapshot has an expired timestamp but a higher revision than an unexpired snapshot, the clock was wrong.
         // Such a snapshot must not make earlier files expire.
-        let unexpired =
+        let first_unexpired =
             snapshots.iter().position(|file| cutoff_ms < file.time_ms && file.time_ms <= now_ms);
-        let is_expired = unexpired.is_none() && timelines[position + 1..].iter().any(supersedes);
-        let base = (0..unexpired.unwrap_or(snapshots.len()))
+        let is_expired =
+            first_unexpired.is_none() && timelines[position + 1..].iter().any(supersedes);
+        let base = (0..first_unexpired.unwrap_or(snapshots.len()))
             .filter(|index| snapshots[*index].time_ms <= cutoff_ms)
             .max_by_key(|index| snapshots[*index].time_ms);
         let (old_snapshots, old_changes) = match base {
@@ -365,14 +368,14 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             // The retained change files must begin with a merged file. A small file may duplicate only a part of the
             // merged file before it, so deleting all files before a small file could lose revisions.
             Some(base) => {
-                let is_before = |file: &&crate::bucket::ChangeFile| {
+                let is_at_or_before_base = |file: &&crate::bucket::ChangeFile| {
                     file.first_revision <= snapshots[base].revision + 1
                 };
                 (
                     base,
                     changes
                         .iter()
-                        .take_while(is_before)
+                        .take_while(is_at_or_before_base)
                         .enumerate()
                         .filter(|(_, file)| file.is_merged)
                         .last()

@@ -33,7 +33,7 @@ struct PrevKvCache {
     pairs: HashMap<Bytes, KeyValue>,
     bytes: usize,
     /// Tombstones for keys deleted during the scan, so that stale scan results are not cached. `None` after the scan.
-    deleted: Option<HashSet<Vec<u8>>>,
+    tombstones: Option<HashSet<Vec<u8>>>,
 }
 
 fn memory_bytes(pair: &KeyValue) -> usize {
@@ -42,7 +42,7 @@ fn memory_bytes(pair: &KeyValue) -> usize {
 
 impl PrevKvCache {
     fn new() -> Self {
-        Self { pairs: HashMap::new(), bytes: 0, deleted: Some(HashSet::new()) }
+        Self { pairs: HashMap::new(), bytes: 0, tombstones: Some(HashSet::new()) }
     }
 
     fn insert(&mut self, pair: &KeyValue) {
@@ -59,7 +59,7 @@ impl PrevKvCache {
     /// Adds a scanned pair, unless the watch has already seen a change to its key. A pair from a revision that the
     /// watch has not reached yet is harmless: the cache is used only after the watch has passed the scan's revision.
     fn add_scanned(&mut self, pair: &KeyValue) {
-        let is_deleted = self.deleted.as_ref().is_some_and(|keys| keys.contains(&pair.key[..]));
+        let is_deleted = self.tombstones.as_ref().is_some_and(|keys| keys.contains(&pair.key[..]));
         if !is_deleted && !self.pairs.contains_key(&pair.key) {
             self.insert(pair);
         }
@@ -70,8 +70,8 @@ impl PrevKvCache {
             return self.insert(pair);
         }
         self.remove(&pair.key);
-        if let Some(deleted) = &mut self.deleted {
-            deleted.insert(pair.key.to_vec());
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.insert(pair.key.to_vec());
         }
     }
 
@@ -152,7 +152,7 @@ async fn scan(
         };
         cluster.paginate(request(&range[0], &range[1], page_keys), add).await?;
     }
-    cache.lock().deleted = None;
+    cache.lock().tombstones = None;
     let revision = cluster.header(&KeyRange::all()).await?.revision;
     Ok(if fits { BackgroundResult::Scanned(revision) } else { BackgroundResult::TooLarge })
 }
@@ -205,8 +205,8 @@ impl<'a> PrevKvWatch<'a> {
                 Some(result) = OptionFuture::from(self.task.as_mut()) => self.finish_task(result)?,
             };
             // Drop duplicates: a new watch overlaps with the one that it replaces.
-            let repeated = events.partition_point(|event| event.revision() <= self.revision);
-            events.drain(..repeated);
+            let duplicates = events.partition_point(|event| event.revision() <= self.revision);
+            events.drain(..duplicates);
             let Some(last) = events.last().map(Event::revision) else { continue };
             ensure_contiguous(self.revision, &events)?;
             self.apply_to_cache(&mut events)?;
@@ -293,7 +293,7 @@ impl<'a> PrevKvWatch<'a> {
 /// Fails unless the events follow revision `last` without a gap. Some etcd versions can lose events.
 fn ensure_contiguous(mut last: i64, events: &[Event]) -> anyhow::Result<()> {
     for revision in
-        events.chunk_by(|a, b| a.revision() == b.revision()).map(|same| same[0].revision())
+        events.chunk_by(|a, b| a.revision() == b.revision()).map(|group| group[0].revision())
     {
         ensure!(revision == last + 1, "the member has sent revision {revision} after {last}");
         last = revision;
@@ -324,10 +324,12 @@ mod tests {
 
     #[test]
     fn an_event_that_contradicts_the_cached_version_is_rejected() {
-        for wrong in [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)] {
+        for contradicting_event in
+            [event("a", 3, 5), event("a", 1, 5), event("b", 2, 5), event("b", 0, 5)]
+        {
             let mut cache = PrevKvCache::new();
             cache.add_scanned(&event("a", 1, 4).pair);
-            assert_eq!(cache.fill_previous(&mut [wrong]), None);
+            assert_eq!(cache.fill_previous(&mut [contradicting_event]), None);
         }
     }
 }

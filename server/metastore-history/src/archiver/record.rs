@@ -37,13 +37,14 @@ const SPOOL_TASK: &str = "write to the spool";
 
 /// Records the changes after `start` (default: now) until `stop` is cancelled, and flushes before returning.
 pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &CancellationToken) {
-    let (files, queue) = mpsc::channel(1);
+    let (file_sender, queue) = mpsc::channel(1);
     let file = start.map(|end| History {
         base: end.position,
         complete_ms: end.complete_ms,
         ..History::default()
     });
-    let mut recorder = Recorder { archiver, files, file, bytes: 0, idle_timeout: IDLE_TIMEOUT };
+    let mut recorder =
+        Recorder { archiver, file_sender, file, bytes: 0, idle_timeout: IDLE_TIMEOUT };
     let record = async move {
         while let Some(Err(error)) = stop.run_until_cancelled(recorder.watch()).await {
             recorder.flush_if_not_empty().await;
@@ -57,7 +58,7 @@ pub async fn run(archiver: &Archiver, start: Option<TimelineEnd>, stop: &Cancell
 
 struct Recorder<'a> {
     archiver: &'a Archiver,
-    files: mpsc::Sender<History>,
+    file_sender: mpsc::Sender<History>,
     /// The file that is being filled.
     file: Option<History>,
     bytes: usize,
@@ -67,7 +68,7 @@ struct Recorder<'a> {
 impl Recorder<'_> {
     /// Passes the file to the spool, and starts the next one. Blocks while the spool is full, which applies backpressure to the watch.
     async fn flush_file(&mut self) {
-        if let (Ok(permit), Some(file)) = (self.files.reserve().await, &mut self.file) {
+        if let (Ok(permit), Some(file)) = (self.file_sender.reserve().await, &mut self.file) {
             let next =
                 History { base: file.end(), complete_ms: file.complete_ms, ..History::default() };
             permit.send(std::mem::replace(file, next));
@@ -84,14 +85,14 @@ impl Recorder<'_> {
     /// Runs one watch until it fails.
     async fn watch(&mut self) -> anyhow::Result<()> {
         let Archiver { cluster, interval, .. } = self.archiver;
-        let all = KeyRange::all();
-        let continues = match &self.file {
+        let all_keys = KeyRange::all();
+        let can_resume = match &self.file {
             Some(file) => cluster.has_position(file.base).await?,
             None => false,
         };
-        if !continues {
+        if !can_resume {
             let complete_ms = now_ms();
-            let base = cluster.position(cluster.header(&all).await?.revision).await?;
+            let base = cluster.position(cluster.header(&all_keys).await?.revision).await?;
             let base = base.context("the newest revision was compacted before it could be read")?;
             self.file = Some(History { base, complete_ms, is_restart: true, ..History::default() });
         }
@@ -102,7 +103,7 @@ impl Recorder<'_> {
 
         let mut polls = pin!(stream::repeat(()).then(|()| async {
             sleep(POLL_INTERVAL.min(*interval)).await;
-            (now_ms(), cluster.header(&all).await)
+            (now_ms(), cluster.header(&all_keys).await)
         }));
         // Polls that the watch has not caught up with, each `(request time, cluster revision, response time)`.
         let mut pending_polls: VecDeque<(i64, i64, Instant)> = VecDeque::new();
@@ -111,7 +112,7 @@ impl Recorder<'_> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut idle_ticks, mut until_ms) = (0, 0);
         loop {
-            let mut is_due = false;
+            let mut is_flush_due = false;
             let file = self.file.get_or_insert_default();
             tokio::select! {
                 events = watch.next() => {
@@ -144,7 +145,7 @@ impl Recorder<'_> {
                 _ = ticks.tick() => {
                     // An empty file records that nothing changed up to its timestamp. The first one is written
                     // when the cluster becomes idle, and another one every `HEARTBEAT_INTERVALS` ticks.
-                    is_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
+                    is_flush_due = self.bytes > 0 || idle_ticks % HEARTBEAT_INTERVALS == 1;
                     idle_ticks += 1;
                 }
             }
@@ -157,7 +158,7 @@ impl Recorder<'_> {
                     self.archiver.confirm_unchanged(file.base, requested_ms);
                 }
             }
-            if is_due || self.bytes >= FLUSH_THRESHOLD_BYTES {
+            if is_flush_due || self.bytes >= FLUSH_THRESHOLD_BYTES {
                 self.flush_file().await;
             }
         }
@@ -197,9 +198,9 @@ async fn fetch_leases(
     if ttls.len() > LEASES_MAX {
         ttls.clear();
     }
-    let unknown: Vec<i64> = ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
-    let requests =
-        stream::iter(unknown).map(|id| async move { (id, archiver.cluster.lease_ttl(id).await) });
+    let uncached_ids: Vec<i64> = ids.iter().copied().filter(|id| !ttls.contains_key(id)).collect();
+    let requests = stream::iter(uncached_ids)
+        .map(|id| async move { (id, archiver.cluster.lease_ttl(id).await) });
     let mut responses =
         pin!(requests.buffer_unordered(MAX_CONCURRENT_CALLS).take_until(sleep(LEASES_TIMEOUT)));
     while let Some((id, ttl)) = responses.next().await {

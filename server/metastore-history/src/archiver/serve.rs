@@ -33,7 +33,7 @@ const VERSIONS_BYTES_MAX: usize = 1 << 20;
 
 /// Serves the configured endpoints and every member in the member list. Never returns.
 pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOptions) {
-    let members = async || {
+    let member_urls = async || {
         let list: MemberListResponse =
             archiver.cluster.call(&rpc::MEMBER_LIST, &MemberListRequest::default()).await.ok()?;
         // Without TLS, credentials must not go to a member's `localhost` URL, which may be another server on this
@@ -54,13 +54,13 @@ pub async fn run(archiver: &Archiver, endpoints: &[String], options: &DialOption
         Some(urls.chain(endpoints.iter().cloned()).collect::<BTreeSet<_>>())
     };
     loop {
-        let Some(known_urls) = members().await else {
+        let Some(known_urls) = member_urls().await else {
             sleep(REPORT_INTERVAL).await;
             continue;
         };
         let members_changed = async {
             sleep(MEMBER_REFRESH_INTERVAL).await;
-            while members().await.is_none_or(|current| current == known_urls) {
+            while member_urls().await.is_none_or(|current| current == known_urls) {
                 sleep(MEMBER_REFRESH_INTERVAL).await;
             }
         };
@@ -134,8 +134,8 @@ async fn serve(archiver: &Archiver, member: &Cluster) -> anyhow::Result<()> {
         }
     };
     tokio::select! {
-        failed = report_periodically => failed,
-        failed = serve_lookups => failed,
+        result = report_periodically => result,
+        result = serve_lookups => result,
     }
 }
 

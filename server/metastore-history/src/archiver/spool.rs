@@ -20,7 +20,7 @@ pub struct SpooledFile {
     number: u64,
     bytes: u64,
     pub name: String,
-    pub written: Instant,
+    pub spooled_at: Instant,
 }
 
 /// The upload queue.
@@ -61,7 +61,7 @@ impl Spool {
                     number,
                     bytes: entry.metadata()?.len(),
                     name,
-                    written: Instant::now(),
+                    spooled_at: Instant::now(),
                 });
             }
         }
@@ -92,7 +92,12 @@ impl Spool {
         let name = format!("{PREFIX}{number:012}{extension}");
         let path = self.directory.join(&name);
         fs::write(&path, content).with_context(|| format!("cannot write {}", path.display()))?;
-        self.files.lock().push_back(SpooledFile { number, bytes, name, written: Instant::now() });
+        self.files.lock().push_back(SpooledFile {
+            number,
+            bytes,
+            name,
+            spooled_at: Instant::now(),
+        });
         self.added.notify_one();
         Ok(())
     }

@@ -118,12 +118,12 @@ impl<'a> Uploader<'a> {
         let mut backoff = RETRY_DELAY;
         loop {
             let spooled = spool.oldest().await;
-            self.wait_if_standby(spooled.written).await;
+            self.wait_if_standby(spooled.spooled_at).await;
             let encoded = Bytes::from(spool.read(&spooled));
             let outcome = match bucket.decode(&spooled.name, &encoded) {
                 Ok(file) => {
                     let encoded = spooled.name.ends_with(&bucket.extension()).then_some(encoded);
-                    self.upload(file, encoded, spooled.written).await
+                    self.upload(file, encoded, spooled.spooled_at).await
                 }
                 // Skips a damaged file, but not one that is encrypted with another key: the right key can still read it.
                 Err(error)
@@ -154,10 +154,10 @@ impl<'a> Uploader<'a> {
     }
 
     /// If this archiver is the standby, waits so that the active archiver can first upload the changes that were
-    /// spooled at `written`.
-    async fn wait_if_standby(&self, written: Instant) {
+    /// spooled at `spooled_at`.
+    async fn wait_if_standby(&self, spooled_at: Instant) {
         if self.archiver.progress.lock().is_standby {
-            sleep_until(written + self.archiver.interval * STANDBY_DELAY_INTERVALS).await;
+            sleep_until(spooled_at + self.archiver.interval * STANDBY_DELAY_INTERVALS).await;
         }
     }
 
@@ -166,7 +166,7 @@ impl<'a> Uploader<'a> {
         &mut self,
         mut file: History,
         mut encoded: Option<Bytes>,
-        written: Instant,
+        spooled_at: Instant,
     ) -> anyhow::Result<Option<TimelineEnd>> {
         let Archiver { bucket, cluster, .. } = self.archiver;
         if now_ms() - self.last_processed_ms > self.intervals_ms(HEARTBEAT_TTL_INTERVALS) {
@@ -193,11 +193,11 @@ impl<'a> Uploader<'a> {
             };
             if let Ok(end) = end {
                 let revision = end.position.revision;
-                let continues = file.position(revision) == Some(end.position);
+                let continues_timeline = file.position(revision) == Some(end.position);
                 let is_already_archived = !file.is_restart
                     && file.last_revision() < revision
                     && self.timeline_contains(number, file.end()).await?;
-                if continues && file.last_revision() > revision {
+                if continues_timeline && file.last_revision() > revision {
                     if file.base.revision < revision {
                         file.truncate_through(revision);
                         encoded = None;
@@ -207,10 +207,10 @@ impl<'a> Uploader<'a> {
                     self.newest = Some(NewestTimeline { number, end: Ok(end) });
                     // If the other archiver created this file first, that archiver's next file will have the remaining
                     // changes.
-                    self.wait_if_standby(written).await;
+                    self.wait_if_standby(spooled_at).await;
                     continue;
                 }
-                if continues || is_already_archived {
+                if continues_timeline || is_already_archived {
                     let end = TimelineEnd {
                         complete_ms: max_plausible_time(end.complete_ms, file.complete_ms),
                         ..end
@@ -276,13 +276,13 @@ impl<'a> Uploader<'a> {
         timeline: u32,
         position: Position,
     ) -> anyhow::Result<bool> {
-        let archived = |file: &Option<History>| file.as_ref()?.position(position.revision);
-        if archived(&self.cached_file).is_none()
+        let position_in = |file: &Option<History>| file.as_ref()?.position(position.revision);
+        if position_in(&self.cached_file).is_none()
             && let Some(timeline) = Timeline::open(&self.archiver.bucket, timeline).await?
         {
             self.cached_file = timeline.file_containing(position.revision).await?;
         }
-        Ok(archived(&self.cached_file) == Some(position))
+        Ok(position_in(&self.cached_file) == Some(position))
     }
 
     /// Appends a file to a timeline, unless another archiver has already written one with that name. Returns the new end.
@@ -302,11 +302,11 @@ impl<'a> Uploader<'a> {
             );
         }
         // An identical file is this archiver's own: the response to its upload was lost.
-        let other = existing
+        let other_archivers_file = existing
             .filter(|existing| *existing != encoded)
             .map(|existing| bucket.decode(&name, &existing))
             .transpose()?;
-        match (is_standby, &other) {
+        match (is_standby, &other_archivers_file) {
             (false, Some(_)) => {
                 tracing::info!("another archiver is active; this one is on standby")
             }
@@ -314,15 +314,15 @@ impl<'a> Uploader<'a> {
             _ => {}
         }
         let mut progress = progress.lock();
-        progress.is_standby = other.is_some();
+        progress.is_standby = other_archivers_file.is_some();
         progress.uploaded_bytes += encoded.len() as u64;
-        let written = other.as_ref().unwrap_or(file);
+        let stored_file = other_archivers_file.as_ref().unwrap_or(file);
         anyhow::ensure!(
-            written.last_revision() > file.base.revision,
+            stored_file.last_revision() > file.base.revision,
             "{name} contains revisions that do not match its name"
         );
-        let end = TimelineEnd { position: written.end(), complete_ms: written.complete_ms };
-        self.cached_file = other;
+        let end = TimelineEnd { position: stored_file.end(), complete_ms: stored_file.complete_ms };
+        self.cached_file = other_archivers_file;
         Ok(end)
     }
 
@@ -362,7 +362,7 @@ impl<'a> Uploader<'a> {
         self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
         let Progress { archived, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
         *uploaded_ms = max_plausible_time(*uploaded_ms, end.complete_ms);
-        let confirmed_ms = archived.map_or(0, |(_, before)| before.complete_ms);
+        let confirmed_ms = archived.map_or(0, |(_, previous_end)| previous_end.complete_ms);
         *archived = Some((
             timeline,
             TimelineEnd { complete_ms: max_plausible_time(end.complete_ms, confirmed_ms), ..end },

@@ -29,8 +29,8 @@ static MESSAGES: LazyLock<HashMap<&str, HashMap<u32, Field>>> = LazyLock::new(||
         let package = message.rsplit_once('.').map_or("", |(package, _)| package);
         let mut number = 0;
         let field = |word: &'static str| {
-            let (explicit, word) = word.split_once(';').unwrap_or(("", word));
-            number = explicit.parse().unwrap_or(number + 1);
+            let (explicit_number, word) = word.split_once(';').unwrap_or(("", word));
+            number = explicit_number.parse().unwrap_or(number + 1);
             let collection = word.chars().next_back().filter(|last| "*%".contains(*last));
             let word = word.trim_end_matches(['*', '%']);
             let (name, kind) =
@@ -79,15 +79,16 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, WireValue<'_>)>> {
 pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let group = group.split('.').next()?;
-    let exact = format!("{group}.{version}.{kind}");
+    let exact_name = format!("{group}.{version}.{kind}");
     // Other versions of a kind have nearly the same fields.
-    let (start, end) = (format!("{group}."), format!(".{kind}"));
-    let similar =
-        || MESSAGES.keys().filter(|name| name.starts_with(&start) && name.ends_with(&end)).min();
-    let name = if MESSAGES.contains_key(&exact[..]) {
-        &exact[..]
+    let (prefix, suffix) = (format!("{group}."), format!(".{kind}"));
+    let other_version = || {
+        MESSAGES.keys().filter(|name| name.starts_with(&prefix) && name.ends_with(&suffix)).min()
+    };
+    let name = if MESSAGES.contains_key(&exact_name[..]) {
+        &exact_name[..]
     } else {
-        similar().map_or("", |name| *name)
+        other_version().map_or("", |name| *name)
     };
     let mut object =
         Map::from_iter([("apiVersion".into(), json!(api_version)), ("kind".into(), json!(kind))]);
@@ -115,10 +116,10 @@ fn add_fields(
         };
         match (field.collection, raw) {
             (Some('%'), WireValue::Bytes(entry)) => {
-                let part = |number| encoded_field_bytes(entry, number).unwrap_or_default();
-                let value = convert(WireValue::Bytes(part(2)), &field.kind, depth)?;
+                let bytes_field = |number| encoded_field_bytes(entry, number).unwrap_or_default();
+                let value = convert(WireValue::Bytes(bytes_field(2)), &field.kind, depth)?;
                 let map = object.entry(field.name).or_insert(json!({})).as_object_mut()?;
-                map.insert(String::from_utf8_lossy(part(1)).into(), value);
+                map.insert(String::from_utf8_lossy(bytes_field(1)).into(), value);
             }
             (Some(_), _) => push(object, field.name, convert(raw, &field.kind, depth)?)?,
             (None, WireValue::Bytes(inline)) if field.name == "^" => {
@@ -142,8 +143,8 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
         WireValue::Varint(number) => return Some(json!(number as i64)),
         WireValue::Bytes(bytes) => bytes,
     };
-    let part = |number| encoded_field_bytes(bytes, number).unwrap_or_default();
-    let number = |tag| match fields(bytes)?.into_iter().find(|(number, _)| *number == tag) {
+    let bytes_field = |number| encoded_field_bytes(bytes, number).unwrap_or_default();
+    let int_field = |tag| match fields(bytes)?.into_iter().find(|(number, _)| *number == tag) {
         Some((_, WireValue::Varint(number))) => Some(number as i64),
         _ => Some(0),
     };
@@ -152,16 +153,17 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
         "!" | "#" | "?" => json!(BASE64_STANDARD.encode(bytes)),
         "~" => json!(f64::from_le_bytes(bytes.try_into().ok()?)),
         "meta.v1.Time" | "meta.v1.MicroTime" if bytes.is_empty() => Value::Null,
-        "meta.v1.Time" => json!(jiff::Timestamp::from_second(number(1)?).ok()?.to_string()),
+        "meta.v1.Time" => json!(jiff::Timestamp::from_second(int_field(1)?).ok()?.to_string()),
         "meta.v1.MicroTime" => {
-            let time = jiff::Timestamp::new(number(1)?, i32::try_from(number(2)?).ok()?).ok()?;
+            let time =
+                jiff::Timestamp::new(int_field(1)?, i32::try_from(int_field(2)?).ok()?).ok()?;
             json!(format!("{time:.6}"))
         }
-        "resource.Quantity" => json!(String::from_utf8_lossy(part(1))),
-        "intstr.IntOrString" if number(1)? == 0 => json!(number(2)?),
-        "intstr.IntOrString" => json!(String::from_utf8_lossy(part(3))),
+        "resource.Quantity" => json!(String::from_utf8_lossy(bytes_field(1))),
+        "intstr.IntOrString" if int_field(1)? == 0 => json!(int_field(2)?),
+        "intstr.IntOrString" => json!(String::from_utf8_lossy(bytes_field(3))),
         "meta.v1.FieldsV1" | "runtime.RawExtension" => {
-            serde_json::from_slice(part(1)).unwrap_or_default()
+            serde_json::from_slice(bytes_field(1)).unwrap_or_default()
         }
         message => {
             let mut object = Map::new();

@@ -113,7 +113,7 @@ impl Planner<'_> {
             let reason = match pair.as_ref().filter(|pair| !registry.is_terminating(pair)) {
                 None => Some(if is_namespace { NO_NAMESPACE } else { NO_CRD }),
                 Some(_) if is_namespace => None,
-                Some(definition) => self.check_version(object, definition, writes).await?,
+                Some(crd_pair) => self.check_version(object, crd_pair, writes).await?,
             };
             if reason.is_some() {
                 return Ok(reason);
@@ -139,8 +139,11 @@ impl Planner<'_> {
             self.check_stateful_set(object, writes).await
         } else if let Some(current) = current.filter(|_| name.resource == CRDS) {
             let (restored, existing) = (object.json(), current.json());
-            let mut stored = existing["status"]["storedVersions"].as_array().into_iter().flatten();
-            Ok(stored.any(|name| find_version(&restored, name).is_none()).then_some(VERSION_IN_USE))
+            let mut stored_versions =
+                existing["status"]["storedVersions"].as_array().into_iter().flatten();
+            Ok(stored_versions
+                .any(|name| find_version(&restored, name).is_none())
+                .then_some(VERSION_IN_USE))
         } else {
             Ok(None)
         }
@@ -150,21 +153,23 @@ impl Planner<'_> {
     async fn check_version(
         &mut self,
         object: &Object<'_>,
-        definition: &KeyValue,
+        crd_pair: &KeyValue,
         writes: &Writes,
     ) -> CheckResult {
-        let crd = self.registry.object(definition).map(|crd| crd.json()).unwrap_or_default();
+        let crd = self.registry.object(crd_pair).map(|crd| crd.json()).unwrap_or_default();
         if !object.is_readable() || crd.is_null() {
-            let is_unchanged = writes.contains_key(&definition.key)
+            let is_unchanged = writes.contains_key(&crd_pair.key)
                 || self
                     .past
                     .state
-                    .get(&definition.key)
-                    .is_some_and(|past| past.value == definition.value)
-                || !self.past.may_be_other_cluster && definition.mod_revision <= self.past.revision;
+                    .get(&crd_pair.key)
+                    .is_some_and(|past| past.value == crd_pair.value)
+                || !self.past.may_be_other_cluster && crd_pair.mod_revision <= self.past.revision;
             return Ok(self.unchecked_reason().filter(|_| !is_unchanged));
         }
-        let Some(stored) = find_version(&crd, &object.api_version.rsplit('/').next().into()) else {
+        let Some(stored_version) =
+            find_version(&crd, &object.api_version.rsplit('/').next().into())
+        else {
             return Ok(Some(VERSION_REMOVED));
         };
         // A recreated CRD can have another kind or scope.
@@ -182,7 +187,7 @@ impl Planner<'_> {
             .get("webhookClientConfig")
             .unwrap_or(&conversion["webhook"]["clientConfig"])["service"];
         if let Some((namespace, name)) = service["namespace"].as_str().zip(service["name"].as_str())
-            && stored["storage"] != true
+            && stored_version["storage"] != true
             && self
                 .read_after_plan(
                     &self.registry.key(SERVICES, &format!("{namespace}/{name}")),
@@ -207,7 +212,8 @@ impl Planner<'_> {
         let registry = self.registry;
         let Some(volume) = registry.volume(object) else { return Ok(Some(UNCHECKED_STORAGE)) };
         let live = current.and_then(|current| registry.volume(current));
-        let is_reclaimed = object.uid().is_some_and(|uid| self.past.reclaimed.contains(uid));
+        let is_reclaimed =
+            object.uid().is_some_and(|uid| self.past.reclaimed_volumes.contains(uid));
         if is_reclaimed
             || [Some(&volume), live.as_ref()]
                 .iter()
@@ -271,8 +277,9 @@ impl Planner<'_> {
         }
         let Some(key) = registry.bound_volume_key(claim) else { return Ok(None) };
         let pair = self.read_after_plan(&key, writes).await?;
-        let holder = pair.as_ref().and_then(|pair| registry.volume(&registry.object(pair)?)?.claim);
-        Ok(holder.filter(|(_, uid)| Some(&uid[..]) != claim.uid()).map(|_| VOLUME_TAKEN))
+        let bound_claim =
+            pair.as_ref().and_then(|pair| registry.volume(&registry.object(pair)?)?.claim);
+        Ok(bound_claim.filter(|(_, uid)| Some(&uid[..]) != claim.uid()).map(|_| VOLUME_TAKEN))
     }
 
     /// With `whenScaled: Delete`, the StatefulSet controller deletes PVCs whose ordinals are outside the replica range.
@@ -319,8 +326,8 @@ impl Planner<'_> {
         for pair in self.list_after_plan(resource, writes).await?.values() {
             let Some(object) = self.registry.object(pair) else { continue };
             allocations.is_partial |= !object.is_readable();
-            for name in self.unique_values(&object) {
-                allocations.by_value.entry(name).or_default().push(pair.key.clone());
+            for value in self.unique_values(&object) {
+                allocations.by_value.entry(value).or_default().push(pair.key.clone());
             }
         }
         Ok(allocations)
@@ -335,12 +342,16 @@ impl Planner<'_> {
     ) -> Option<Reason> {
         let held_values = current.map(|current| self.unique_values(current)).unwrap_or_default();
         let mut values = self.unique_values(object);
-        values.retain(|name| !held_values.contains(name));
+        values.retain(|value| !held_values.contains(value));
         let is_service = object.name.resource == SERVICES;
         // Two PVs that shared a CSI volume handle at the restore point are not in conflict.
         let conflicts =
             |key: &Bytes| *key != write.key && (is_service || !self.past.state.contains_key(key));
-        if values.iter().filter_map(|name| allocations.by_value.get(name)).flatten().any(conflicts)
+        if values
+            .iter()
+            .filter_map(|value| allocations.by_value.get(value))
+            .flatten()
+            .any(conflicts)
         {
             return Some(if is_service { ADDRESS_TAKEN } else { DISK_IN_USE });
         }
@@ -403,10 +414,10 @@ impl Planner<'_> {
             }
         }
         // Custom resources often own encrypted Secrets. Any Secret written since `object` was created may depend on it.
-        let created = write.current.as_ref().map_or(0, |pair| pair.create_revision);
+        let create_revision = write.current.as_ref().map_or(0, |pair| pair.create_revision);
         let may_depend = |(key, revision): &(Bytes, i64)| {
             let namespace = registry.parse_key(key).and_then(|name| name.namespace);
-            *revision >= created
+            *revision >= create_revision
                 && !writes.contains_key(key)
                 && (name.namespace.is_none() || name.namespace == namespace)
         };
@@ -417,7 +428,10 @@ impl Planner<'_> {
             !is_regenerated && writes.get(key).is_none_or(|write| write.target.is_some())
         };
         let is_orphaning = write.action == Action::Delete
-            && ownership_index.contents.get(&write.key).is_some_and(|all| all.iter().any(survives));
+            && ownership_index
+                .contents
+                .get(&write.key)
+                .is_some_and(|contents| contents.iter().any(survives));
         Ok(is_orphaning.then_some(NOT_EMPTY))
     }
 
@@ -463,9 +477,9 @@ impl Planner<'_> {
         writes: &mut Writes,
     ) -> anyhow::Result<()> {
         let Some(ownership_index) = &self.ownership_index else { return Ok(()) };
-        let deleted = writes.values().filter(|write| write.action == Action::Delete);
+        let deletions = writes.values().filter(|write| write.action == Action::Delete);
         let contents =
-            deleted.filter_map(|write| ownership_index.contents.get(&write.key)).flatten();
+            deletions.filter_map(|write| ownership_index.contents.get(&write.key)).flatten();
         let keys: Vec<_> =
             contents.map(|(key, _)| key.clone()).filter(|key| !writes.contains_key(key)).collect();
         for key in keys {

@@ -18,14 +18,14 @@ struct EncodingsInUse {
     /// The encodings of the values that were written after the restore point.
     since_restore_point: HashSet<Encoding>,
     /// The mod revision of the oldest value in each encoding.
-    oldest: HashMap<Encoding, i64>,
+    oldest_revisions: HashMap<Encoding, i64>,
     api_versions: HashSet<String>,
     /// Whether the scan has seen all values.
     is_complete: bool,
 }
 
 impl EncodingsInUse {
-    fn is_encrypted(encodings: &HashSet<Encoding>) -> bool {
+    fn any_encrypted(encodings: &HashSet<Encoding>) -> bool {
         encodings.iter().any(|encoding| matches!(encoding, Encoding::Encrypted(_)))
     }
 }
@@ -35,7 +35,7 @@ impl EncodingsInUse {
 pub struct EncodingCache {
     resources: HashMap<String, EncodingsInUse>,
     /// The identities of the running API servers.
-    api_servers: Option<BTreeSet<String>>,
+    live_api_server_ids: Option<BTreeSet<String>>,
 }
 
 impl Planner<'_> {
@@ -66,7 +66,7 @@ impl Planner<'_> {
         // key still works if the cluster holds a value that was written no later than the value being restored.
         let revision_max = if encoding.lacks_key_id() { pair.mod_revision } else { i64::MAX };
         let has_encoding = |usage: &EncodingsInUse| {
-            usage.oldest.get(&encoding).is_some_and(|oldest| *oldest <= revision_max)
+            usage.oldest_revisions.get(&encoding).is_some_and(|oldest| *oldest <= revision_max)
         };
         let usage = self
             .scan_encodings(name.resource, |usage| has_encoding(usage) && has_version(usage))
@@ -80,22 +80,22 @@ impl Planner<'_> {
 
         // API servers that have been running since the restore point can still decode the value, unless they reloaded
         // their encryption configuration. Values written since the restore point would reveal such a reload.
-        let (past_ids, live_ids) = self.api_servers().await?;
-        let is_same_process = !may_be_other_cluster
+        let (past_ids, live_ids) = self.api_server_ids().await?;
+        let has_same_api_servers = !may_be_other_cluster
             && if live_ids.is_empty() {
                 self.past.has_same_api_servers
             } else {
                 live_ids.is_subset(&past_ids)
             };
         let reason = if is_encrypted {
-            (!is_same_process || !usage.since_restore_point.is_empty())
+            (!has_same_api_servers || !usage.since_restore_point.is_empty())
                 .then_some(UNKNOWN_ENCRYPTION_KEY)
         } else if usage.encodings.iter().any(|other| !matches!(other, Encoding::Encrypted(_))) {
             None
         } else if !usage.encodings.is_empty() {
-            (!is_same_process || EncodingsInUse::is_encrypted(&usage.since_restore_point))
+            (!has_same_api_servers || EncodingsInUse::any_encrypted(&usage.since_restore_point))
                 .then_some(NOT_ENCRYPTED)
-        } else if is_same_process {
+        } else if has_same_api_servers {
             None
         } else {
             // The resource has no values to compare with. Assume that it is encrypted if it is `secrets`, or if
@@ -104,14 +104,14 @@ impl Planner<'_> {
                 self.scan_encodings(NAMESPACES, |usage| !usage.encodings.is_empty()).await?;
             let may_be_encrypted =
                 name.resource == "secrets" && !(past_ids.is_empty() && live_ids.is_empty());
-            (may_be_encrypted || EncodingsInUse::is_encrypted(&namespaces.encodings))
+            (may_be_encrypted || EncodingsInUse::any_encrypted(&namespaces.encodings))
                 .then_some(NOT_ENCRYPTED)
         };
         let is_unknown_format = !has_version(&usage)
             || !is_used && matches!(encoding, Encoding::Compressed | Encoding::Cbor);
         Ok(reason
             .filter(|_| !self.options.trust_encryption_keys)
-            .or((is_unknown_format && !is_same_process && !self.options.with_unchecked)
+            .or((is_unknown_format && !has_same_api_servers && !self.options.with_unchecked)
                 .then_some(UNKNOWN_FORMAT)))
     }
 
@@ -130,7 +130,7 @@ impl Planner<'_> {
                     usage
                         .since_restore_point
                         .extend((pair.mod_revision > past.revision).then(|| encoding.clone()));
-                    let oldest = usage.oldest.entry(encoding.clone()).or_insert(i64::MAX);
+                    let oldest = usage.oldest_revisions.entry(encoding.clone()).or_insert(i64::MAX);
                     *oldest = pair.mod_revision.min(*oldest);
                     usage.encodings.insert(encoding);
                     usage.api_versions.insert(object.api_version);
@@ -146,10 +146,10 @@ impl Planner<'_> {
     }
 
     /// Returns the API servers' identities at the restore point and now. An API server gets a new identity on restart.
-    async fn api_servers(&mut self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
+    async fn api_server_ids(&mut self) -> anyhow::Result<(BTreeSet<String>, BTreeSet<String>)> {
         let registry = self.registry;
         let identity = |pair: &KeyValue| registry.lease_holder(pair);
-        if self.encoding_cache.api_servers.is_none() {
+        if self.encoding_cache.live_api_server_ids.is_none() {
             let mut live_ids = BTreeSet::new();
             let collect = |pair: KeyValue| {
                 live_ids.insert(identity(&pair).unwrap_or_default());
@@ -158,9 +158,9 @@ impl Planner<'_> {
             self.cluster
                 .scan(&prefix_range(&registry.key("leases", API_SERVER_LEASES)), 0, false, collect)
                 .await?;
-            self.encoding_cache.api_servers = Some(live_ids);
+            self.encoding_cache.live_api_server_ids = Some(live_ids);
         }
-        let past_ids = self.past.api_servers.values().filter_map(identity).collect();
-        Ok((past_ids, self.encoding_cache.api_servers.clone().unwrap_or_default()))
+        let past_ids = self.past.api_server_leases.values().filter_map(identity).collect();
+        Ok((past_ids, self.encoding_cache.live_api_server_ids.clone().unwrap_or_default()))
     }
 }

@@ -87,10 +87,10 @@ impl Planner<'_> {
         for (key, object) in &objects {
             let (mut owners, mut has_live_owner) = (Vec::new(), object.owners().is_empty());
             for owner in object.owners() {
-                let unreadable = encrypted.get(&(object.name.namespace, owner.name.as_str()));
-                let unreadable =
-                    unreadable.filter(|key| objects[**key].matches_resource(&owner.kind));
-                match by_uid.get(owner.uid.as_str()).or(unreadable) {
+                let encrypted_owner = encrypted.get(&(object.name.namespace, owner.name.as_str()));
+                let encrypted_owner =
+                    encrypted_owner.filter(|key| objects[**key].matches_resource(&owner.kind));
+                match by_uid.get(owner.uid.as_str()).or(encrypted_owner) {
                     Some(key) => owners.push(*key),
                     None => {
                         has_live_owner = has_live_owner
@@ -194,15 +194,15 @@ impl Planner<'_> {
             (write.wave, rank(write), write.root_owner.clone(), write.root_owner != write.key)
         });
 
-        let mut volumes: HashMap<Bytes, Vec<Write>> = HashMap::new();
-        let mut moved = BTreeSet::new();
+        let mut volumes_by_claim: HashMap<Bytes, Vec<Write>> = HashMap::new();
+        let mut paired_volume_keys = BTreeSet::new();
         for write in &mut sorted {
             let claims = [&write.target, &write.current]
                 .map(|pair| registry.volume(&registry.object(pair.as_ref()?)?)?.claim);
             let Some((claim, _)) = claims.into_iter().flatten().next() else { continue };
             if writes.contains_key(&claim) {
-                moved.insert(write.key.clone());
-                volumes.entry(claim).or_default().push(write.clone());
+                paired_volume_keys.insert(write.key.clone());
+                volumes_by_claim.entry(claim).or_default().push(write.clone());
             } else {
                 let revision = self.read_current(&claim).await?.map_or(0, |pair| pair.mod_revision);
                 write.guards.push((claim, revision));
@@ -210,7 +210,7 @@ impl Planner<'_> {
         }
         let with_volumes = |claim: Write| {
             let (wave, root_owner) = (claim.wave, claim.root_owner.clone());
-            let volumes = volumes.remove(&claim.key).unwrap_or_default().into_iter();
+            let volumes = volumes_by_claim.remove(&claim.key).unwrap_or_default().into_iter();
             [claim].into_iter().chain(volumes.map(move |volume| Write {
                 wave,
                 root_owner: root_owner.clone(),
@@ -220,7 +220,7 @@ impl Planner<'_> {
         };
         Ok(sorted
             .into_iter()
-            .filter(|write| !moved.contains(&write.key))
+            .filter(|write| !paired_volume_keys.contains(&write.key))
             .flat_map(with_volumes)
             .collect())
     }
