@@ -349,19 +349,21 @@ impl<'a> Reader<'a> {
             );
         }
         let (timeline, revision) = locate(timelines, Some(point)).await?;
-        let view = |state| StateAtRevision { revision, timeline: Some(timeline.number), state };
+        let to_result =
+            |state| StateAtRevision { revision, timeline: Some(timeline.number), state };
         if timeline.number == newest.number && self.continuity == Continuity::Continues {
             let forward_bytes = |file: &crate::bucket::SnapshotFile| {
                 file.bytes + timeline.bytes_between(file.revision, revision)
             };
-            let is_cheaper = timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
-                > timeline.bytes_between(revision, end);
+            let is_rewind_cheaper =
+                timeline.snapshot_for(revision, None).map_or(u64::MAX, forward_bytes)
+                    > timeline.bytes_between(revision, end);
             // If rewinding fails, fall back to replaying the changes on top of an archived snapshot.
-            if is_cheaper
+            if is_rewind_cheaper
                 && revision <= end
                 && let Ok(Some(state)) = self.rewind(timeline, selection, revision, end).await
             {
-                return Ok(view(state));
+                return Ok(to_result(state));
             }
         }
         let snapshot = timeline.download(revision, None, self.scratch_dir).await?;
@@ -372,7 +374,7 @@ impl<'a> Reader<'a> {
             Ok(())
         };
         timeline.read(snapshot.revision, revision, replay_forward).await?;
-        Ok(view(state))
+        Ok(to_result(state))
     }
 
     /// Reads the cluster at revision `end`, and reverts the changes after `revision`. `None` if a previous value is missing.

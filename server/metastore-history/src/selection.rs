@@ -76,35 +76,38 @@ impl Selection {
         namespace: Option<String>,
         registry: Registry,
     ) -> anyhow::Result<Self> {
-        let shown = String::from_utf8_lossy(text);
-        let (word, name) = shown.split_once('/').map_or((&shown[..], None), |(a, b)| (a, Some(b)));
-        let is_word = word.starts_with(|c: char| c.is_ascii_alphabetic())
-            && word.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
+        let argument = String::from_utf8_lossy(text);
+        let (resource, name) =
+            argument.split_once('/').map_or((&argument[..], None), |(a, b)| (a, Some(b)));
+        let is_resource_syntax = resource.starts_with(|c: char| c.is_ascii_alphabetic())
+            && resource.chars().all(|c| c.is_ascii_alphanumeric() || ".-".contains(c))
             && name.is_none_or(|name| !name.is_empty() && !name.contains('/'));
         let subject = if let Some(prefix) = text.strip_prefix(b"prefix=") {
             Subject::Range(prefix_range(prefix))
         } else if let Some(key) = text.strip_prefix(b"key=").filter(|key| !key.is_empty()) {
             Subject::Range(KeyRange::single(Bytes::copy_from_slice(key)))
-        } else if let Some(writes) = shown.strip_prefix("revert=") {
+        } else if let Some(writes) = argument.strip_prefix("revert=") {
             Subject::Revert(writes.to_owned())
         } else {
-            match (word.to_ascii_lowercase().as_str(), name) {
+            match (resource.to_ascii_lowercase().as_str(), name) {
                 ("incident", Some(id)) if id.parse::<i64>().is_ok_and(|id| id > 0) => {
                     Subject::Incident(id.parse()?)
                 }
-                ("namespace" | "namespaces" | "ns", Some(name)) if is_word => {
+                ("namespace" | "namespaces" | "ns", Some(name)) if is_resource_syntax => {
                     Subject::NamespaceOrCrd(registry.key(NAMESPACES, name))
                 }
                 (
                     "crd" | "crds" | "customresourcedefinition" | "customresourcedefinitions",
                     Some(name),
-                ) if is_word => Subject::NamespaceOrCrd(registry.key(CRDS, name)),
-                (resource, name) if is_word && resource != "incident" => Subject::Objects {
-                    resource: resource.to_owned(),
-                    name: name.map(str::to_owned),
-                },
+                ) if is_resource_syntax => Subject::NamespaceOrCrd(registry.key(CRDS, name)),
+                (resource, name) if is_resource_syntax && resource != "incident" => {
+                    Subject::Objects {
+                        resource: resource.to_owned(),
+                        name: name.map(str::to_owned),
+                    }
+                }
                 _ => bail!(
-                    "{shown}: use incident/ID, namespace/NAME, crd/PLURAL.GROUP, RESOURCE/NAME, key=KEY or prefix=PREFIX"
+                    "{argument}: use incident/ID, namespace/NAME, crd/PLURAL.GROUP, RESOURCE/NAME, key=KEY or prefix=PREFIX"
                 ),
             }
         };
@@ -161,15 +164,15 @@ impl Selection {
     /// Whether a key passes `--namespace`. As in kubectl, objects are looked up in `default`, unless they are cluster-scoped.
     fn is_in_namespace(&self, key: &[u8]) -> bool {
         let requested = self.namespace.as_deref();
-        let name = || self.registry.parse_key(key);
+        let parse_key = || self.registry.parse_key(key);
         match self.subject {
-            Subject::Objects { .. } => name()
-                .and_then(|name| name.namespace)
+            Subject::Objects { .. } => parse_key()
+                .and_then(|parsed| parsed.namespace)
                 .is_none_or(|namespace| namespace == requested.unwrap_or("default")),
             _ => requested.is_none_or(|requested| {
-                name().is_some_and(|name| {
-                    name.namespace == Some(requested)
-                        || (name.resource, name.name) == (NAMESPACES, requested)
+                parse_key().is_some_and(|parsed| {
+                    parsed.namespace == Some(requested)
+                        || (parsed.resource, parsed.name) == (NAMESPACES, requested)
                 })
             }),
         }

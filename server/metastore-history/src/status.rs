@@ -45,7 +45,7 @@ impl Status {
     pub fn from_timelines(timelines: &[Timeline]) -> Self {
         let describe = |timeline: &Timeline| {
             let first = timeline.snapshots.first();
-            let snapshots = timeline.snapshots.iter().map(|file| file.bytes);
+            let snapshot_sizes = timeline.snapshots.iter().map(|file| file.bytes);
             TimelineStatus {
                 number: timeline.number,
                 began: format_time(timeline.start.time_ms),
@@ -55,7 +55,7 @@ impl Status {
                 until: None,
                 revision: None,
                 snapshots: timeline.snapshots.len(),
-                bytes: snapshots.chain(timeline.changes.iter().map(|file| file.bytes)).sum(),
+                bytes: snapshot_sizes.chain(timeline.changes.iter().map(|file| file.bytes)).sum(),
             }
         };
         let timelines: Vec<_> = timelines.iter().map(describe).collect();
@@ -75,8 +75,8 @@ impl Status {
         self.lag_seconds = seconds_since(end.complete_ms);
     }
 
-    /// Reads the status from the bucket. If `scratch_dir` is given, also verifies all files.
-    pub async fn read(bucket: &Bucket, scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
+    /// Reads the status from the bucket. If `verify_scratch_dir` is given, also verifies all files.
+    pub async fn read(bucket: &Bucket, verify_scratch_dir: Option<&Path>) -> anyhow::Result<Self> {
         let timelines = Timeline::open_selected(bucket, None).await?;
         let mut status = Self::from_timelines(&timelines);
         for (index, timeline) in timelines.iter().enumerate() {
@@ -88,7 +88,7 @@ impl Status {
             let entry = &mut status.timelines[index];
             (entry.until, entry.revision) = (status.until.clone(), Some(status.revision));
             let mut problem = damage.map(anyhow::Error::from);
-            if let (None, Some(directory)) = (&problem, scratch_dir) {
+            if let (None, Some(directory)) = (&problem, verify_scratch_dir) {
                 problem = timeline.verify(end.position.revision, directory).await.err();
             }
             if let Some(problem) = problem {

@@ -74,7 +74,7 @@ impl Timeline {
         let (start, heartbeat) =
             (bucket.timeline_start(number).await?, bucket.heartbeat(number).await?);
         let (changes, snapshots) = bucket.files(number).await?;
-        let from_files = || {
+        let infer_start = || {
             let first_change =
                 changes.first().map(|file| (file.first_revision - 1, file.written_ms));
             let (revision, time_ms) =
@@ -86,7 +86,7 @@ impl Timeline {
                 reason,
             })
         };
-        let start = start.or_else(from_files);
+        let start = start.or_else(infer_start);
         Ok(start.map(|start| Self {
             bucket: bucket.clone(),
             number,
@@ -154,8 +154,9 @@ impl Timeline {
                     Ok(None) => return Ok(None),
                     Err(error) => {
                         let error: UnreadableFile = error.downcast()?;
-                        let found = (file.first_revision, error.to_string(), error.is_wrong_key);
-                        damage = damage.max(Some(found));
+                        let file_damage =
+                            (file.first_revision, error.to_string(), error.is_wrong_key);
+                        damage = damage.max(Some(file_damage));
                         if error.is_wrong_key { break } else { continue }
                     }
                 };
@@ -340,19 +341,21 @@ impl Timeline {
                 (high, files) = (middle.first_revision, &files[..files.len() / 2])
             }
         }
-        let (mut revision, mut next_window) = (low, None);
+        let (mut revision, mut next_change_interval) = (low, None);
         let collect = |history: History| {
             for Changes { after_ms, until_ms, events } in history.changes {
                 if until_ms > time_ms {
-                    next_window.get_or_insert((after_ms, until_ms));
-                } else if next_window.is_none() {
+                    next_change_interval.get_or_insert((after_ms, until_ms));
+                } else if next_change_interval.is_none() {
                     revision = events.last().map_or(revision, Event::revision);
                 }
             }
             Ok(())
         };
-        let read = self.read(low, high, collect).await;
-        let Some((after_ms, until_ms)) = next_window else { return read.map(|()| revision) };
+        let read_result = self.read(low, high, collect).await;
+        let Some((after_ms, until_ms)) = next_change_interval else {
+            return read_result.map(|()| revision);
+        };
         ensure!(
             after_ms >= time_ms || until_ms - after_ms <= UNCERTAINTY_MAX_MS,
             "the changes made between {} and {} reached the archiver late, so their times are not known; they begin with revision {}; \
@@ -394,7 +397,7 @@ impl Timeline {
         scratch_dir: &Path,
     ) -> anyhow::Result<Snapshot> {
         let best = self.snapshot_for(revision, time_ms)?;
-        let mut files =
+        let mut earlier_files =
             self.snapshots.iter().rev().skip_while(|file| file.name != best.name).skip(1);
         let mut file = best;
         loop {
@@ -412,7 +415,7 @@ impl Timeline {
                 }
                 Err(error) => error,
             };
-            let Some(earlier) = files.next().filter(|_| file.name == best.name) else {
+            let Some(earlier) = earlier_files.next().filter(|_| file.name == best.name) else {
                 return Err(error);
             };
             eprintln!("{}; using the previous snapshot", crate::text::error_chain(&error));
@@ -429,12 +432,12 @@ pub async fn locate(
 ) -> anyhow::Result<(&Timeline, i64)> {
     let mut next: Option<&Timeline> = None;
     for timeline in timelines.iter().rev() {
-        let has_started = match point {
+        let starts_early_enough = match point {
             None => true,
             Some(RestorePoint::Revision(revision)) => timeline.oldest_revision() <= revision,
             Some(RestorePoint::TimeMs(time_ms)) => timeline.start.time_ms <= time_ms,
         };
-        if !has_started {
+        if !starts_early_enough {
             next = Some(timeline);
             continue;
         }

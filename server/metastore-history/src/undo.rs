@@ -34,10 +34,10 @@ use crate::source::{self, Source};
 use crate::text::{self, DAY_MS, RestorePoint, count, now_ms, shell_quote};
 use crate::{bucket, diff, saved};
 
-/// Limits of one transaction, below a member's defaults. Each nested transaction has about `NESTED_KEYS` keys.
+/// Limits of one transaction, below a member's defaults. Each nested transaction has about `KEYS_PER_NESTED_TXN` keys.
 const BATCH_BYTES: usize = 1 << 20;
-const NESTED_KEYS: usize = 60;
-const BATCH_KEYS: usize = NESTED_KEYS * NESTED_KEYS;
+const KEYS_PER_NESTED_TXN: usize = 60;
+const BATCH_KEYS: usize = KEYS_PER_NESTED_TXN * KEYS_PER_NESTED_TXN;
 /// Encoding overhead per write, in addition to the key and the value.
 const OVERHEAD_BYTES: usize = 64;
 /// Pause between waves of writes (see [`Write::wave`]), which lets the garbage collector catch up.
@@ -130,12 +130,12 @@ pub struct Undo<'a> {
     past: &'a PastState,
     flags: &'a Flags,
     /// The `age` encryption keys for the file of overwritten values.
-    key: Option<&'a str>,
+    encryption_key: Option<&'a str>,
     print: fn(&str),
     /// The writes so far, with the values that they overwrite.
-    saved: History,
+    saved_writes: History,
     /// The keys that are already counted in `report.not_written`.
-    reported: HashSet<Item>,
+    unwritten_items: HashSet<Item>,
     report: Report,
 }
 
@@ -217,17 +217,17 @@ impl<'a> Undo<'a> {
         cluster: &'a Cluster,
         past: &'a PastState,
         flags: &'a Flags,
-        key: Option<&'a str>,
+        encryption_key: Option<&'a str>,
         print: fn(&str),
     ) -> Self {
         Self {
             cluster,
             past,
             flags,
-            key,
+            encryption_key,
             print,
-            saved: History::default(),
-            reported: HashSet::new(),
+            saved_writes: History::default(),
+            unwritten_items: HashSet::new(),
             report: Report::default(),
         }
     }
@@ -240,7 +240,7 @@ impl<'a> Undo<'a> {
     async fn run(&mut self) -> anyhow::Result<()> {
         let Self { cluster, past, flags, .. } = *self;
         let header = cluster.header(&past.selection.probe_key()).await?;
-        self.saved.base =
+        self.saved_writes.base =
             Position { cluster_id: header.cluster_id, revision: header.revision, digest: 0 };
         let progress = ProgressReporter::with_message("Planning");
         let (mut plan, current) = self.plan(&flags.options).await?;
@@ -291,9 +291,9 @@ impl<'a> Undo<'a> {
         let is_at_risk = |write: &Write| write.may_have_owner || self.is_claim(write);
         let needs_recheck = !terminating.is_empty() || created.iter().any(is_at_risk);
         if needs_recheck && !flags.recheck_after.is_zero() {
-            let revisions = self.report.revisions.len();
+            let revision_count = self.report.revisions.len();
             self.recheck(created, &terminating).await?;
-            if flags.command_name.is_some() && self.report.revisions.len() > revisions {
+            if flags.command_name.is_some() && self.report.revisions.len() > revision_count {
                 self.print_revert_command();
             }
         }
@@ -339,15 +339,15 @@ impl<'a> Undo<'a> {
         plan: &mut Plan,
         terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
-        let (new, current) = self.plan(&self.flags.options).await?;
+        let (new_plan, current) = self.plan(&self.flags.options).await?;
         let registry = &self.past.selection.registry;
         // A controller's status update does not count as a change.
         let content =
             |pair: Option<&KeyValue>| pair.map(|pair| (registry.fingerprint(pair), pair.lease));
-        let skipped = new.skipped;
-        let mut new: HashMap<_, _> =
-            new.writes.into_iter().map(|write| (write.key.clone(), write)).collect();
-        let (mut failed, mut dropped_objects) = (Failures::new(), false);
+        let skipped = new_plan.skipped;
+        let mut new_writes: HashMap<_, _> =
+            new_plan.writes.into_iter().map(|write| (write.key.clone(), write)).collect();
+        let (mut failed, mut has_dropped_objects) = (Failures::new(), false);
         for write in std::mem::take(&mut plan.writes) {
             // Tolerate changes to terminating objects, except for PVs: once a PV is deleted, its data may be gone.
             let is_terminating = write.action == Action::Create
@@ -356,10 +356,13 @@ impl<'a> Undo<'a> {
                 || terminating.contains(&write.key);
             let is_changed = content(current.get(&write.key)) != content(write.current.as_ref())
                 && !is_terminating;
-            match new.remove(&write.key).filter(|new| !is_changed && new.action == write.action) {
+            match new_writes
+                .remove(&write.key)
+                .filter(|new| !is_changed && new.action == write.action)
+            {
                 Some(new) => plan.writes.push(new),
                 None => {
-                    dropped_objects |= !write.item.kind.is_empty();
+                    has_dropped_objects |= !write.item.kind.is_empty();
                     let reason = if is_changed { WRITE_CONFLICT } else { OUTDATED };
                     failed.entry(reason.to_owned()).or_default().push(write.item);
                 }
@@ -369,9 +372,9 @@ impl<'a> Undo<'a> {
         self.report_new_omissions(skipped);
         // The safety checks are only valid if the plan is applied in full.
         let has_new_objects =
-            terminating.is_empty() && new.values().any(|write| !write.item.kind.is_empty());
+            terminating.is_empty() && new_writes.values().any(|write| !write.item.kind.is_empty());
         anyhow::ensure!(
-            !dropped_objects && !has_new_objects,
+            !has_dropped_objects && !has_new_objects,
             "the cluster has changed since the plan, so nothing was written; repeat the undo to see a new plan"
         );
         Ok(())
@@ -396,19 +399,22 @@ impl<'a> Undo<'a> {
             previous: write.current.clone(),
         };
         let (now, events) = (now_ms(), writes.iter().map(event).collect());
-        self.saved.changes.push(Changes { after_ms: now, until_ms: now, events });
+        self.saved_writes.changes.push(Changes { after_ms: now, until_ms: now, events });
         let path = match &self.report.saved {
             Some(path) => path.clone(),
             None => {
                 let directory = self.flags.save_dir.clone().or_else(state_directory);
-                let name =
-                    format!("undo-{now}-{}{}", std::process::id(), bucket::extension(self.key));
+                let name = format!(
+                    "undo-{now}-{}{}",
+                    std::process::id(),
+                    bucket::extension(self.encryption_key)
+                );
                 std::path::absolute(
                     directory.context("HOME is not set; use --save-dir")?.join(name),
                 )?
             }
         };
-        saved::write(&path, &self.saved, self.key)?;
+        saved::write(&path, &self.saved_writes, self.encryption_key)?;
         self.report.saved = Some(path);
         Ok(())
     }
@@ -418,20 +424,21 @@ impl<'a> Undo<'a> {
         let Flags { command_name, revert_flags, source, .. } = self.flags;
         let registry = &self.past.selection.registry.0;
         let revisions: Vec<_> = self.report.revisions.iter().map(i64::to_string).collect();
-        let mut words = match &self.report.saved {
+        let mut arguments = match &self.report.saved {
             Some(path) => [&[format!("revert={}", path.display())][..], revert_flags].concat(),
             None if revisions.is_empty() => return,
             None => vec![format!("revert={}", revisions.join(","))],
         };
-        words.extend((registry != "/registry/").then(|| format!("--kubernetes-prefix={registry}")));
-        let words: Vec<_> = words.iter().map(|word| shell_quote(word.as_bytes())).collect();
+        arguments
+            .extend((registry != "/registry/").then(|| format!("--kubernetes-prefix={registry}")));
+        let arguments: Vec<_> = arguments.iter().map(|word| shell_quote(word.as_bytes())).collect();
         if command_name.is_some() && source.from.is_none() {
             self.print_line(
                 "without an archive, the undo can be reverted only until the next compaction",
             );
         }
         let command = command_name.as_deref().unwrap_or("metastore-history undo");
-        self.print_line(&format!("to revert it, run: {command} {}", words.join(" ")));
+        self.print_line(&format!("to revert it, run: {command} {}", arguments.join(" ")));
     }
 
     fn print_plan(&mut self, plan: &Plan, is_being_deleted: bool) {
@@ -459,7 +466,7 @@ impl<'a> Undo<'a> {
             let (verb, count) =
                 if reason.is_omission { ("omit", &mut not_written) } else { ("leave", &mut leave) };
             *count += items.len();
-            self.reported.extend(items.iter().filter(|_| reason.is_omission).cloned());
+            self.unwritten_items.extend(items.iter().filter(|_| reason.is_omission).cloned());
             self.print_row(
                 verb,
                 items,
@@ -467,8 +474,7 @@ impl<'a> Undo<'a> {
                 reason.text,
             );
         }
-        let may_include_kubernetes_objects =
-            plan.writes.iter().any(|write| !write.item.kind.is_empty());
+        let writes_kubernetes_objects = plan.writes.iter().any(|write| !write.item.kind.is_empty());
         let is_old = past.time_ms.is_some_and(|time_ms| now_ms() - time_ms > DAY_MS);
         let general_warnings = [
             (
@@ -476,7 +482,7 @@ impl<'a> Undo<'a> {
                 "the deletion is still in progress. The undo waits until the controller pauses, cancels the deletion, and also restores the objects deleted meanwhile",
             ),
             (
-                is_old && may_include_kubernetes_objects,
+                is_old && writes_kubernetes_objects,
                 "the restore point is older than a day, and admission checks do not run for the old objects",
             ),
             (
@@ -562,9 +568,9 @@ impl<'a> Undo<'a> {
         terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<Vec<Write>> {
         let started = Instant::now();
-        let (mut writes, mut done) = (plan.writes, Vec::<Write>::new());
+        let (mut writes, mut applied_writes) = (plan.writes, Vec::<Write>::new());
         let mut replan_skipped = BTreeMap::new();
-        let confirmed: HashMap<_, _> =
+        let confirmed_writes: HashMap<_, _> =
             writes.iter().map(|write| (write.key.clone(), write.clone())).collect();
         for attempt in 1.. {
             if !terminating.is_empty() {
@@ -574,40 +580,43 @@ impl<'a> Undo<'a> {
                 let current = self.cluster.current_state(&self.past.selection).await?;
                 let stalled = self.stalled_replica_sets(&current, terminating);
                 self.save_overwritten(&stalled)?;
-                for batch in stalled.chunks(NESTED_KEYS) {
+                for batch in stalled.chunks(KEYS_PER_NESTED_TXN) {
                     self.send(batch).await?;
                 }
-                let new = self.plan(&self.flags.options).await?.0;
-                (writes, replan_skipped) = (new.writes, new.skipped);
+                let new_plan = self.plan(&self.flags.options).await?.0;
+                (writes, replan_skipped) = (new_plan.writes, new_plan.skipped);
                 // A PV that disappeared during the deletion pass has lost its data, unless its policy was `Retain`.
                 let registry = &self.past.selection.registry;
                 let is_reclaimed = |write: &mut Write| {
-                    let planned = confirmed.get(&write.key).and_then(|old| old.current.as_ref());
+                    let pair_at_plan_time =
+                        confirmed_writes.get(&write.key).and_then(|old| old.current.as_ref());
                     let mut volumes = write
                         .target
                         .iter()
-                        .chain(planned)
+                        .chain(pair_at_plan_time)
                         .filter_map(|pair| registry.volume(&registry.object(pair)?));
                     let has_vanished = write.current.is_none()
-                        && confirmed.get(&write.key).is_none_or(|old| old.current.is_some());
+                        && confirmed_writes.get(&write.key).is_none_or(|old| old.current.is_some());
                     has_vanished && volumes.any(|volume| volume.deletes_data)
                 };
                 let reclaimed = writes.extract_if(.., is_reclaimed).map(|write| write.item);
                 replan_skipped.entry(RECLAIMED).or_default().extend(reclaimed);
                 let is_confirmed = |write: &Write| {
                     write.action == Action::Create
-                        || confirmed.get(&write.key).is_some_and(|old| old.action == write.action)
+                        || confirmed_writes
+                            .get(&write.key)
+                            .is_some_and(|old| old.action == write.action)
                 };
                 anyhow::ensure!(
                     writes.iter().all(is_confirmed),
                     "the cluster has changed since the plan; repeat the undo"
                 );
             }
-            let failed = self.write(&writes, &mut done).await?;
+            let failed = self.write(&writes, &mut applied_writes).await?;
             // Retry if a controller updated the status of a Namespace or CRD between planning and writing.
             let is_pending = |key: &Bytes| {
                 writes.iter().any(|write| write.key == key)
-                    && !done.iter().any(|write| write.key == key)
+                    && !applied_writes.iter().any(|write| write.key == key)
             };
             if !terminating.iter().any(is_pending) || attempt == MAX_ATTEMPTS {
                 self.report_failures(failed);
@@ -615,14 +624,14 @@ impl<'a> Undo<'a> {
                 break;
             }
         }
-        let deleted = done.iter().filter(|write| write.target.is_none()).count();
-        let summary = match (done.len() - deleted, deleted) {
+        let deleted = applied_writes.iter().filter(|write| write.target.is_none()).count();
+        let summary = match (applied_writes.len() - deleted, deleted) {
             (written, 0) => format!("wrote {}", count(written, "key")),
             (0, _) => format!("deleted {}", count(deleted, "key")),
             (written, _) => format!("wrote {} and deleted {deleted}", count(written, "key")),
         };
         self.print_line(&format!("{summary} in {:.1} s", started.elapsed().as_secs_f64()));
-        Ok(done)
+        Ok(applied_writes)
     }
 
     /// Waits until the controller of each terminating Namespace or CRD has finished one deletion pass over its objects.
@@ -688,15 +697,15 @@ impl<'a> Undo<'a> {
             }
         }
         let stalled = current.values().filter_map(|live| {
-            let set = registry.object(live)?;
-            let is_stalled = set.name.resource == "replicasets"
+            let replica_set = registry.object(live)?;
+            let is_stalled = replica_set.name.resource == "replicasets"
                 && registry.namespace_and_crd(&live.key).any(|key| terminating.contains(&key))
-                && *lost_pods.get(set.uid()?)? > 0
+                && *lost_pods.get(replica_set.uid()?)? > 0
                 && !registry.is_terminating(past.get(&live.key)?)
-                && !set.may_have_finalizers()
+                && !replica_set.may_have_finalizers()
                 && only.is_empty()
                 && selector.is_empty()
-                && !without.iter().any(|word| set.matches_resource(word));
+                && !without.iter().any(|resource| replica_set.matches_resource(resource));
             is_stalled.then(|| Write::new(self.past, Action::Delete, Some(live), None))
         });
         stalled.collect()
@@ -728,11 +737,12 @@ impl<'a> Undo<'a> {
     /// Waits for `--recheck-after`, then restores the objects that a controller has deleted again.
     async fn recheck(
         &mut self,
-        mut done: Vec<Write>,
+        mut applied_writes: Vec<Write>,
         terminating: &BTreeSet<Bytes>,
     ) -> anyhow::Result<()> {
         let (pause, registry) = (self.flags.recheck_after, &self.past.selection.registry);
-        let created: BTreeMap<_, _> = done.drain(..).map(|write| (write.key, write.item)).collect();
+        let created: BTreeMap<_, _> =
+            applied_writes.drain(..).map(|write| (write.key, write.item)).collect();
         let is_in_scope = |key: &Bytes| {
             created.contains_key(key)
                 || registry.namespace_and_crd(key).any(|key| terminating.contains(&key))
@@ -778,7 +788,7 @@ impl<'a> Undo<'a> {
             let items: Vec<_> = plan.writes.iter().map(|write| write.item.clone()).collect();
             if !items.is_empty() && repairs < MAX_REPAIRS {
                 self.print_row("repair", &items, true, "");
-                let failed = self.write(&plan.writes, &mut done).await?;
+                let failed = self.write(&plan.writes, &mut applied_writes).await?;
                 self.report_failures(failed);
                 continue;
             }
@@ -828,20 +838,24 @@ impl<'a> Undo<'a> {
         for (reason, items) in failed {
             self.report.not_written += items.len();
             self.print_row("failed", &items, true, &reason);
-            self.reported.extend(items);
+            self.unwritten_items.extend(items);
         }
     }
 
     /// Reports the requested keys that a new plan cannot restore, unless they have already been reported.
     fn report_new_omissions(&mut self, skipped: BTreeMap<Reason, Vec<Item>>) {
         for (reason, mut items) in skipped.into_iter().filter(|(reason, _)| reason.is_omission) {
-            items.retain(|item| !self.reported.contains(item));
+            items.retain(|item| !self.unwritten_items.contains(item));
             self.report_failures(Failures::from([(reason.text.to_owned(), items)]));
         }
     }
 
-    /// Applies `writes`, appends the successful ones to `done`, and returns the failures.
-    async fn write(&mut self, writes: &[Write], done: &mut Vec<Write>) -> anyhow::Result<Failures> {
+    /// Applies `writes`, appends the successful ones to `applied_writes`, and returns the failures.
+    async fn write(
+        &mut self,
+        writes: &[Write],
+        applied_writes: &mut Vec<Write>,
+    ) -> anyhow::Result<Failures> {
         self.save_overwritten(writes)?;
         let registry = &self.past.selection.registry;
         let objects = writes.iter().filter_map(|write| registry.object(write.target.as_ref()?));
@@ -875,9 +889,9 @@ impl<'a> Undo<'a> {
                         for (write, is_written) in batch.iter().zip(outcomes) {
                             if is_written {
                                 self.report.written += 1;
-                                done.push(write.clone());
+                                applied_writes.push(write.clone());
                                 // An earlier plan may have omitted this key because it raced with a deletion.
-                                if self.reported.remove(&write.item) {
+                                if self.unwritten_items.remove(&write.item) {
                                     self.report.not_written -= 1;
                                     let item = std::slice::from_ref(&write.item);
                                     self.print_row("create", item, true, "the checks now pass");
@@ -997,7 +1011,7 @@ impl<'a> Undo<'a> {
         // A single unit is sent without nesting, because nesting counts toward the server's transaction limits.
         let request = match units[..] {
             [unit] => conditional_txn(unit),
-            _ => nested(units.chunks(NESTED_KEYS).map(group).collect()),
+            _ => nested(units.chunks(KEYS_PER_NESTED_TXN).map(group).collect()),
         };
         let mut attempts = 1;
         let response: TxnResponse = loop {
@@ -1094,12 +1108,12 @@ fn batches(mut wave: &[Write]) -> Vec<&[Write]> {
     let mut batches = Vec::new();
     while !wave.is_empty() {
         let (mut keys, mut bytes) = (0, 0);
-        for tree in wave.chunk_by(|a, b| a.root_owner == b.root_owner) {
-            bytes += tree.iter().map(size).sum::<usize>();
-            if keys > 0 && (bytes > BATCH_BYTES || keys + tree.len() > BATCH_KEYS) {
+        for owner_group in wave.chunk_by(|a, b| a.root_owner == b.root_owner) {
+            bytes += owner_group.iter().map(size).sum::<usize>();
+            if keys > 0 && (bytes > BATCH_BYTES || keys + owner_group.len() > BATCH_KEYS) {
                 break;
             }
-            keys += tree.len();
+            keys += owner_group.len();
         }
         let (batch, rest) = wave.split_at(keys);
         batches.push(batch);

@@ -137,7 +137,7 @@ pub fn should_bootstrap(identity: &Identity, log: &RaftLog, health: &Health) -> 
     identity.should_bootstrap && log.state().last.is_none() && health.recovery().is_none()
 }
 
-/// Opens the state machine. `last_index` is the end of the Raft log. Request ids start at `seed`.
+/// Opens the state machine. `last_index` is the end of the Raft log. Request ids start at `first_request_id`.
 ///
 /// # Errors
 /// An [`EngineError`] if the engine is unreadable. Treat it as fatal. Corruption is recorded for repair at restart.
@@ -147,7 +147,7 @@ pub fn state_machine(
     engines: EngineDirectory,
     tokens: TokenProvider,
     last_index: Option<LogIndex>,
-    seed: u64,
+    first_request_id: u64,
 ) -> Result<Arc<StateMachine>, EngineError> {
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     let engines = engines.with_memory_bytes(memory.engine);
@@ -169,9 +169,19 @@ pub fn state_machine(
     };
     let health = Arc::clone(engines.health());
     let open = || {
-        let state =
-            State::open(engines.open()?, tokens, last_index, PendingRequests::new(seed), options)?;
-        StateMachine::open(identity.member_id, engines, Arc::new(state), PendingRequests::new(seed))
+        let state = State::open(
+            engines.open()?,
+            tokens,
+            last_index,
+            PendingRequests::new(first_request_id),
+            options,
+        )?;
+        StateMachine::open(
+            identity.member_id,
+            engines,
+            Arc::new(state),
+            PendingRequests::new(first_request_id),
+        )
     };
     open().map(Arc::new).inspect_err(|error| health.report_if_corruption(error))
 }

@@ -39,11 +39,14 @@ pub async fn admit(
 /// Whether the client offers HTTP/1.1, in its request line or in the ALPN list of its `ClientHello`. gRPC clients offer only
 /// HTTP/2.
 async fn offers_http1(stream: &TcpStream) -> bool {
-    const NAME: &[u8] = b"http/1.1";
+    const PROTOCOL: &[u8] = b"http/1.1";
     let mut buffer = vec![0; PEEK_BYTES];
     for _ in 0..PEEK_ATTEMPTS {
         let Ok(length) = stream.peek(&mut buffer).await else { break };
-        if buffer[..length].windows(NAME.len()).any(|bytes| bytes.eq_ignore_ascii_case(NAME)) {
+        if buffer[..length]
+            .windows(PROTOCOL.len())
+            .any(|bytes| bytes.eq_ignore_ascii_case(PROTOCOL))
+        {
             return true;
         }
         tokio::time::sleep(PEEK_INTERVAL).await;

@@ -27,7 +27,7 @@ pub struct EndpointPlan {
 /// [`TlsError::Settings`] if one address is given for two kinds of traffic or an `https` URL has no certificate. Fix the options.
 pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
     let has_http_urls = !config.listen_client_http_urls.is_empty();
-    let grpc = if has_http_urls { Traffic::Grpc } else { Traffic::Both };
+    let client_traffic = if has_http_urls { Traffic::Grpc } else { Traffic::Both };
     let mut plans = Vec::new();
     for url in config.listen_client_urls.iter().chain(&config.listen_client_http_urls) {
         if url.scheme.is_secure() && config.client_tls.is_empty() {
@@ -37,7 +37,7 @@ pub fn plan(config: &Config) -> Result<Vec<EndpointPlan>, TlsError> {
         }
     }
     for url in &config.listen_client_urls {
-        add(&mut plans, url, grpc)?;
+        add(&mut plans, url, client_traffic)?;
     }
     for url in &config.listen_client_http_urls {
         add(&mut plans, url, Traffic::Http)?;

@@ -180,9 +180,9 @@ async fn check_not_bootstrapped(
     let Ok(((_, members), _)) = select_ok(requests).await else {
         return Ok(());
     };
-    let started =
+    let has_started =
         members.iter().any(|member| member.id == local_id.0 && !member.client_urls.is_empty());
-    if started {
+    if has_started {
         return Err(BootstrapError::Configuration(format!(
             "member {local_id:x} has already been bootstrapped (name \"{}\"): its data directory is gone; \
              remove the member from the cluster and add it again",
@@ -197,13 +197,13 @@ async fn check_not_bootstrapped(
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
-    configured: &InitialCluster,
+    initial_cluster: &InitialCluster,
     seeds: &[SeedMember],
 ) -> Result<Identity, BootstrapError> {
     let started = Instant::now();
     loop {
         let attempt_started = Instant::now();
-        match try_join(config, dialer, configured, seeds).await {
+        match try_join(config, dialer, initial_cluster, seeds).await {
             Err(error @ BootstrapError::Peers(_))
                 if attempt_started.elapsed() >= PEER_TIMEOUT
                     && started.elapsed() < JOIN_TIMEOUT =>
@@ -218,7 +218,7 @@ async fn join(
 async fn try_join(
     config: &Config,
     dialer: &PeerDialer,
-    configured: &InitialCluster,
+    initial_cluster: &InitialCluster,
     seeds: &[SeedMember],
 ) -> Result<Identity, BootstrapError> {
     let mut failures = Vec::new();
@@ -227,7 +227,7 @@ async fn try_join(
             match fetch_members(dialer, peer_url).await {
                 Ok((cluster_id, members)) => {
                     let identity =
-                        identity_from_members(&config.name, configured, cluster_id, &members)?;
+                        identity_from_members(&config.name, initial_cluster, cluster_id, &members)?;
                     check_versions(dialer, identity.member_id, &members).await?;
                     return Ok(identity);
                 }
@@ -245,21 +245,21 @@ async fn try_join(
 /// every other member must be listed there too.
 fn identity_from_members(
     name: &str,
-    configured: &InitialCluster,
+    initial_cluster: &InitialCluster,
     cluster_id: u64,
     members: &[HttpMember],
 ) -> Result<Identity, BootstrapError> {
-    if members.len() != configured.members.len() {
+    if members.len() != initial_cluster.members.len() {
         return Err(BootstrapError::Configuration(format!(
             "error validating peerURLs: member count is unequal (the cluster has {}, \
              --initial-cluster names {})",
             members.len(),
-            configured.members.len()
+            initial_cluster.members.len()
         )));
     }
     let mut local = None;
     for member in members {
-        if configured_name(member, configured)? == name {
+        if configured_name(member, initial_cluster)? == name {
             local = Some(member);
         }
     }
@@ -296,7 +296,7 @@ fn identity_from_members(
 /// A member's name in `--initial-cluster`, matched by URL text or else by resolved address.
 fn configured_name<'a>(
     member: &HttpMember,
-    configured: &'a InitialCluster,
+    initial_cluster: &'a InitialCluster,
 ) -> Result<&'a str, BootstrapError> {
     let mut urls = member
         .peer_urls
@@ -305,13 +305,14 @@ fn configured_name<'a>(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| BootstrapError::Configuration(error.to_string()))?;
     urls.sort_by_cached_key(ToString::to_string);
-    if let Some((name, _)) = configured.members.iter().find(|(_, configured)| **configured == urls)
+    if let Some((name, _)) =
+        initial_cluster.members.iter().find(|(_, peer_urls)| **peer_urls == urls)
     {
         return Ok(name);
     }
     let mut reason = String::new();
-    for (name, configured) in &configured.members {
-        match check_same_addresses(&urls, configured) {
+    for (name, peer_urls) in &initial_cluster.members {
+        match check_same_addresses(&urls, peer_urls) {
             Ok(()) => return Ok(name),
             Err(difference) => reason = difference.to_string(),
         }

@@ -65,14 +65,14 @@ pub fn generate_certificates(config: &mut Config) -> Result<(), TlsError> {
 }
 
 /// Warns that a plaintext URL leaves the certificates unused.
-fn warn_if_plaintext(url: &ListenUrl, settings: &TlsSettings, scheme: &str, field: &str) {
+fn warn_if_plaintext(url: &ListenUrl, settings: &TlsSettings, scheme: &str, log_field: &str) {
     if url.scheme.is_secure() {
         return;
     }
     use metastore_telemetry::log;
     let warn = |message: String| {
-        let url = [(field, serde_json::Value::from(url.to_string()))];
-        log::record(log::Level::Warn, log::here!(), &message, &url);
+        let fields = [(log_field, serde_json::Value::from(url.to_string()))];
+        log::record(log::Level::Warn, log::here!(), &message, &fields);
     };
     if !settings.is_empty() {
         warn(format!(
@@ -81,7 +81,7 @@ fn warn_if_plaintext(url: &ListenUrl, settings: &TlsSettings, scheme: &str, fiel
     }
     if settings.client_cert_auth {
         let option =
-            if field == "peer-url" { "--peer-client-cert-auth" } else { "--client-cert-auth" };
+            if log_field == "peer-url" { "--peer-client-cert-auth" } else { "--client-cert-auth" };
         warn(format!(
             "scheme is {scheme} while {option} is enabled; ignoring client cert auth for this URL"
         ));

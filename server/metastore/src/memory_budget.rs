@@ -37,10 +37,10 @@ impl MemoryBudget {
     pub fn from_option(bytes: u64) -> Self {
         // RocksDB maps memory for its cache up front, and aborts if that fails.
         let machine = rustix::system::sysinfo();
-        let total = machine.totalram.saturating_mul(machine.mem_unit.into());
+        let machine_bytes = machine.totalram.saturating_mul(machine.mem_unit.into());
         // An autoscaler may have lowered the cgroup limit since the operator set `--memory-budget-bytes`.
         let limit = cgroup_limit(Path::new("/"));
-        let bytes = Some(bytes.min(limit.unwrap_or(total))).filter(|bytes| *bytes > 0);
+        let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
         Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES))
     }
 
@@ -49,19 +49,19 @@ impl MemoryBudget {
         let is_low_memory = bytes <= LOW_MEMORY_BYTES_MAX;
         let share =
             |divisor: u64, mebibytes_max: u64| (bytes / divisor).min(mebibytes_max * MEBIBYTE);
-        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             total: bytes,
             // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
-            engine: size(
+            engine: to_usize(
                 share(if is_low_memory { 8 } else { 4 }, 80)
                     + bytes.saturating_sub(DEFAULT_BYTES) / 2,
             ),
-            metadata_cache: size(share(32, 256)),
-            deletions: size(share(32, 256)),
-            proposals: size(share(8, 64)),
-            recent_events: size(share(32, 16)),
-            watch_inbox: size(share(8, 64)),
+            metadata_cache: to_usize(share(32, 256)),
+            deletions: to_usize(share(32, 256)),
+            proposals: to_usize(share(8, 64)),
+            recent_events: to_usize(share(32, 16)),
+            watch_inbox: to_usize(share(8, 64)),
             is_low_memory,
         }
     }

@@ -334,9 +334,15 @@ impl MemberData {
             identity.log_exists = true;
             identity_file::write(directory, &identity)?;
         }
-        let seed = rand::random();
-        let state_machine =
-            assemble::state_machine(config, &identity, engines, tokens, last_index, seed)?;
+        let first_request_id = rand::random();
+        let state_machine = assemble::state_machine(
+            config,
+            &identity,
+            engines,
+            tokens,
+            last_index,
+            first_request_id,
+        )?;
         if is_restart && config.force_new_cluster {
             force_new_cluster(&log, &state_machine, identity.member_id)?;
             health.record_forced_new_cluster()?;
@@ -424,8 +430,8 @@ async fn join(
     let MemberData { identity, log, state_machine, should_bootstrap, hash_at_start } = data;
     // The first event ends the process, so one slot is enough.
     let (events, event_receiver) = mpsc::channel(1);
-    let (http, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
-    let peer_service = Arc::new(PeerService::new(events.clone(), http));
+    let (http_sender, http_connections) = mpsc::channel(PEER_HTTP_BACKLOG);
+    let peer_service = Arc::new(PeerService::new(events.clone(), http_sender));
     let handler = Arc::clone(&peer_service) as Arc<dyn PeerHandler>;
     let listener_handler = Arc::clone(&handler);
     let peer_sockets = sockets.peer_sockets;
@@ -509,13 +515,15 @@ fn serve(
     };
     let count = config.client_threads;
     let threads = Arc::new(ClientThreads::start(routes(config, member, mirror), &options, count)?);
-    let (metrics, mut others): (Vec<_>, Vec<_>) =
+    let (metrics_sockets, mut client_sockets): (Vec<_>, Vec<_>) =
         sockets.into_iter().partition(|socket| socket.endpoint.traffic == Traffic::Metrics);
-    for socket in metrics {
+    for socket in metrics_sockets {
         socket.serve(&threads)?;
     }
     if config.enable_ui && config.enable_grpc_gateway {
-        for socket in others.iter_mut().filter(|socket| socket.endpoint.traffic != Traffic::Grpc) {
+        for socket in
+            client_sockets.iter_mut().filter(|socket| socket.endpoint.traffic != Traffic::Grpc)
+        {
             socket.accept(&threads)?;
         }
         if let Some(url) = config.advertise_client_urls.first() {
@@ -524,7 +532,7 @@ fn serve(
     }
     let client_threads = Arc::clone(&threads);
     let member = Arc::clone(member);
-    let (settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
+    let (mirror_settings, data_directory) = (config.mirror.clone(), config.data_dir.clone());
     tokio::spawn(async move {
         // As in etcd, a member is not ready until it has published its name and client URLs.
         tasks::publish(Arc::clone(&member)).await;
@@ -538,13 +546,19 @@ fn serve(
             tasks::set_root_password(&member, &password).await;
         }
         member.ready.send_replace(true);
-        for socket in others {
-            if let Some(settings) = settings.clone().filter(|_| socket.is_waiting_for_address()) {
+        for socket in client_sockets {
+            if let Some(mirror_settings) =
+                mirror_settings.clone().filter(|_| socket.is_waiting_for_address())
+            {
                 let (keyspace, threads) = (Arc::clone(&member.keyspace), Arc::clone(&threads));
                 let marker = crate::mirror::address_marker(&data_directory, &socket);
                 tokio::spawn(async move {
                     let serving = crate::mirror::serve_on_source_address(
-                        settings, keyspace, socket, threads, &marker,
+                        mirror_settings,
+                        keyspace,
+                        socket,
+                        threads,
+                        &marker,
                     );
                     if let Err(error) = serving.await {
                         tracing::error!(%error, "failed to listen for clients");

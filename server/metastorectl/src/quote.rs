@@ -73,7 +73,7 @@ pub fn split_once(text: &[u8], is_separator: impl Fn(&u8) -> bool) -> Option<(&[
 /// Parses the escape sequence after a backslash.
 fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (kind, tail) = rest.split_first()?;
-    let simple = match kind {
+    let unescaped_byte = match kind {
         b'a' => 7,
         b'b' => 8,
         b'f' => 12,
@@ -99,7 +99,7 @@ fn unescape<'a>(rest: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
         }
         _ => return None,
     };
-    bytes.push(simple);
+    bytes.push(unescaped_byte);
     Some(tail)
 }
 

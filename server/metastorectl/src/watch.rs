@@ -87,9 +87,10 @@ impl Watch {
         }
         let last = response.events.last().and_then(|event| event.kv.as_ref());
         if let Some(last) = last {
-            let last = crate::output::decode_pair(last).mod_revision;
+            let last_revision = crate::output::decode_pair(last).mod_revision;
             // After a fragment, more events of the same revision may follow.
-            self.create.start_revision = if response.fragment { last } else { last + 1 };
+            self.create.start_revision =
+                if response.fragment { last_revision } else { last_revision + 1 };
         } else if !response.canceled {
             // A progress notification means that all events up to its revision have been delivered.
             self.create.start_revision = self.create.start_revision.max(revision + 1);

@@ -73,13 +73,13 @@ struct LatestRecords {
 }
 
 /// Computes the same hash as a member (`server/crates/store/src/hash.rs`). Holds all keys in memory.
-pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failure> {
+pub(super) fn from_file(file: &BoltFile, requested_revision: i64) -> Result<KvHash, Failure> {
     let compact_revision = compact_revision(file)?;
     let mut latest: HashMap<Vec<u8>, LatestRecords> = HashMap::new();
-    let mut current = compact_revision.max(1);
+    let mut current_revision = compact_revision.max(1);
     scan(file, &mut |rev, tombstone, value| {
-        current = current.max(rev.main);
-        if requested != 0 && rev.main > requested {
+        current_revision = current_revision.max(rev.main);
+        if requested_revision != 0 && rev.main > requested_revision {
             return Ok(());
         }
         let pair = KeyValue::decode(value)?;
@@ -90,17 +90,17 @@ pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failu
         latest.at_revision = Some((rev, tombstone));
         Ok(())
     })?;
-    if requested > current {
+    if requested_revision > current_revision {
         return Err(Failure::error("mvcc: required revision is a future revision"));
     }
-    if requested > 0 && requested < compact_revision {
+    if requested_revision > 0 && requested_revision < compact_revision {
         return Err(Failure::error("mvcc: required revision has been compacted"));
     }
-    let revision = match requested {
-        0 => current,
-        requested => requested,
+    let revision = match requested_revision {
+        0 => current_revision,
+        requested_revision => requested_revision,
     };
-    let any_live =
+    let has_live_keys =
         latest.values().any(|latest| latest.at_revision.is_some_and(|(_, tombstone)| !tombstone));
     // As in etcd, the bucket name is hashed first.
     let mut hash = crc32c::crc32c(BUCKET.as_bytes());
@@ -111,7 +111,7 @@ pub(super) fn from_file(file: &BoltFile, requested: i64) -> Result<KvHash, Failu
         if rev.main <= compact_revision {
             let key = KeyValue::decode(value)?.key;
             let latest = latest.get(&key[..]).copied().unwrap_or_default();
-            let retained = if any_live { latest.at_revision } else { latest.at_compaction };
+            let retained = if has_live_keys { latest.at_revision } else { latest.at_compaction };
             if retained != Some((rev, false)) {
                 return Ok(());
             }

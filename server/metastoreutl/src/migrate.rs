@@ -54,7 +54,7 @@ fn from_etcd(arguments: &MigrateArguments, etcd: &Path) -> Result<(), Failure> {
 }
 
 fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure> {
-    let restored = RestoredCluster::new(&arguments.member)?;
+    let cluster = RestoredCluster::new(&arguments.member)?;
     let database = open_snapshot(snapshot, arguments.member.skip_hash_check)?;
     let member_directory = arguments.data_dir.join("member");
     let snap_dir = member_directory.join("snap");
@@ -65,16 +65,16 @@ fn to_etcd(arguments: &MigrateArguments, snapshot: &Path) -> Result<(), Failure>
     create_directory(&snap_dir)?;
     create_directory(&wal_dir)?;
     let output = EtcdRestore {
-        member_id: restored.member_id,
-        cluster_id: restored.cluster_id,
-        members: restored.members.iter().map(StoredMember::from).collect(),
-        revision_bump: restored.revision_bump,
+        member_id: cluster.member_id,
+        cluster_id: cluster.cluster_id,
+        members: cluster.members.iter().map(StoredMember::from).collect(),
+        revision_bump: cluster.revision_bump,
     };
     progress::spin("Writing etcd's database", || output.write(&database, &snap_dir, &wal_dir))?;
     tracing::info!(
         "data-dir" = %arguments.data_dir.display(),
-        "member-id" = format!("{:x}", restored.member_id),
-        "cluster-id" = format!("{:x}", restored.cluster_id),
+        "member-id" = format!("{:x}", cluster.member_id),
+        "cluster-id" = format!("{:x}", cluster.cluster_id),
         "created an etcd data directory"
     );
     Ok(())

@@ -45,7 +45,7 @@ pub(super) struct Column {
     /// The field name in the `fields` format.
     pub field: &'static str,
     /// The key in the `json` format.
-    pub json: &'static str,
+    pub json_key: &'static str,
     /// The value in the `simple` and `table` formats.
     pub text: String,
     /// The value in the `fields` and `json` formats.
@@ -56,10 +56,10 @@ impl Column {
     pub fn new(
         heading: &'static str,
         field: &'static str,
-        json: &'static str,
+        json_key: &'static str,
         value: impl ToString + Into<serde_json::Value>,
     ) -> Self {
-        Self { heading, field, json, text: value.to_string(), value: value.into() }
+        Self { heading, field, json_key, text: value.to_string(), value: value.into() }
     }
 
     pub fn with_text(self, text: String) -> Self {
@@ -77,7 +77,7 @@ pub(super) fn print(format: Format, columns: &[Column]) {
             // Built by hand because serde_json would sort the keys.
             let fields: Vec<String> = columns
                 .iter()
-                .map(|column| format!("\"{}\":{}", column.json, column.value))
+                .map(|column| format!("\"{}\":{}", column.json_key, column.value))
                 .collect();
             print_line(format!("{{{}}}", fields.join(",")));
         }

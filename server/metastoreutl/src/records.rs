@@ -10,14 +10,14 @@ pub(super) const BUCKET: &str = "key";
 
 /// Returns the compact revision of a file, or -1 if it was never compacted.
 pub(super) fn compact_revision(file: &BoltFile) -> Result<i64, Failure> {
-    let mut compacted = -1;
+    let mut compact_revision = -1;
     for name in ["scheduledCompactRev", "finishedCompactRev"] {
         let stored = file.row("meta", name.as_bytes())?;
         if let Some((revision, _)) = stored.and_then(|stored| Revision::from_key(&stored)) {
-            compacted = compacted.max(revision.main);
+            compact_revision = compact_revision.max(revision.main);
         }
     }
-    Ok(compacted)
+    Ok(compact_revision)
 }
 
 /// Called with the revision, the tombstone flag and the value of each record.

@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         root_password_file,
         initial_memory_map_size: _,
     } = arguments;
-    let restored = RestoredCluster::new(member)?;
+    let cluster = RestoredCluster::new(member)?;
     let data_directory = data_dir.clone().unwrap_or_else(|| {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
         default_data_dir(&member.name, program.ends_with("etcdutl")).into()
@@ -54,7 +54,7 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
         engine: *engine,
     };
     let progress = progress::bytes(database.database_bytes());
-    let mut new_member = restored.new_member(&database)?;
+    let mut new_member = cluster.new_member(&database)?;
     new_member.auth = match root_password_file {
         Some(file) => with_root_password(file)?,
         None if *disable_auth => RestoredAuth::Disabled,
@@ -65,8 +65,8 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     drop(progress);
     tracing::info!(
         "data-dir" = %data_directory.display(),
-        "member-id" = format!("{:x}", restored.member_id),
-        "cluster-id" = format!("{:x}", restored.cluster_id),
+        "member-id" = format!("{:x}", cluster.member_id),
+        "cluster-id" = format!("{:x}", cluster.cluster_id),
         revision = imported.revision,
         "restored snapshot"
     );
@@ -92,14 +92,14 @@ pub(super) fn open_snapshot(path: &Path, skip_hash_check: bool) -> Result<BoltFi
                 return Err(Failure::error("snapshot missing hash but --skip-hash-check=false"));
             }
             DigestCheck::Mismatch { stored, computed } => {
-                let list = |bytes: &[u8]| {
+                let format_bytes = |bytes: &[u8]| {
                     let numbers: Vec<String> = bytes.iter().map(u8::to_string).collect();
                     format!("[{}]", numbers.join(" "))
                 };
                 return Err(Failure::error(format!(
                     "expected sha256 {}, got {}: the snapshot is damaged, use another copy",
-                    list(&stored),
-                    list(&computed)
+                    format_bytes(&stored),
+                    format_bytes(&computed)
                 )));
             }
         }

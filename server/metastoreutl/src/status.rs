@@ -61,7 +61,7 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             .unwrap_or_default(),
         ..SnapshotStatus::default()
     };
-    let mut keys = HashSet::new();
+    let mut live_keys = HashSet::new();
     for (name, bucket) in file.buckets() {
         status.hash = crc32c::crc32c_append(status.hash, name);
         let is_history = name == b"key";
@@ -69,16 +69,20 @@ pub(super) fn read(path: &Path) -> Result<SnapshotStatus, Failure> {
             status.hash = crc32c::crc32c_append(status.hash, key);
             status.hash = crc32c::crc32c_append(status.hash, value);
             if is_history {
-                status.revision = update_live_keys(&mut keys, key, value)?;
+                status.revision = update_live_keys(&mut live_keys, key, value)?;
             }
             Ok(())
         })?;
     }
-    status.total_keys = keys.len();
+    status.total_keys = live_keys.len();
     Ok(status)
 }
 
-fn update_live_keys(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Result<i64, Failure> {
+fn update_live_keys(
+    live_keys: &mut HashSet<Vec<u8>>,
+    key: &[u8],
+    value: &[u8],
+) -> Result<i64, Failure> {
     let Some((revision, tombstone)) = Revision::from_key(key) else {
         return Err(Failure::error(format!("cannot parse revision key: {key:02x?}")));
     };
@@ -86,9 +90,9 @@ fn update_live_keys(keys: &mut HashSet<Vec<u8>>, key: &[u8], value: &[u8]) -> Re
         Failure::error(format!("cannot unmarshal value, key: {key:02x?} err: {error}"))
     })?;
     if tombstone {
-        keys.remove(&pair.key[..])
+        live_keys.remove(&pair.key[..])
     } else {
-        keys.insert(pair.key.to_vec())
+        live_keys.insert(pair.key.to_vec())
     };
     Ok(revision.main)
 }

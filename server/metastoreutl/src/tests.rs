@@ -83,8 +83,8 @@ fn run(applier: &mut Applier, reader: &Reader, step: &Step) {
         }),
         Step::Grant(id) => Request::LeaseGrant(LeaseGrantRequest { id, ttl: 60 * id }),
         Step::Revoke(id) => Request::LeaseRevoke(LeaseRevokeCommand { id, expired_in_term: 0 }),
-        Step::Compact(part) => Request::Compaction(CompactionRequest {
-            revision: reader.revision() * i64::from(part) / 255,
+        Step::Compact(numerator) => Request::Compaction(CompactionRequest {
+            revision: reader.revision() * i64::from(numerator) / 255,
             physical: false,
         }),
         Step::CollectGarbage(records) => {
@@ -176,12 +176,12 @@ fn import_member(
 
 /// Exports an engine as an etcd database.
 fn export_to_file(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
-    let mut written = FileWriter(Vec::new(), 0);
+    let mut writer = FileWriter(Vec::new(), 0);
     let shared: metastore_store::SharedEngine = engine;
-    export(&shared, &mut written).expect("writing to memory succeeds");
-    assert_eq!(written.0.len() as u64, written.1);
+    export(&shared, &mut writer).expect("writing to memory succeeds");
+    assert_eq!(writer.0.len() as u64, writer.1);
     let file = directory.join("db");
-    std::fs::write(&file, &written.0).expect("the directory is writable");
+    std::fs::write(&file, &writer.0).expect("the directory is writable");
     file
 }
 
@@ -230,10 +230,10 @@ fn a_mirror_imports_leases_with_their_full_ttl() {
     let file = export_to_file(engine, directory.path());
     let mirror_state = Some((Bytes::from_static(b"following"), Bytes::new()));
     for (mirror_state, remaining_ttl) in [(None, 100), (mirror_state, 0)] {
-        let data = directory.path().join(remaining_ttl.to_string());
+        let data_dir = directory.path().join(remaining_ttl.to_string());
         let member = NewMember { mirror_state, ..new_member() };
-        import_member(EngineKind::Memory, &file, &data, &member);
-        let imported = OpenDirectory::open(&data, None).expect("an intact directory");
+        import_member(EngineKind::Memory, &file, &data_dir, &member);
+        let imported = OpenDirectory::open(&data_dir, None).expect("an intact directory");
         let lease = imported.reader.lease(LeaseId(1)).expect("no engine error");
         assert_eq!(lease.expect("a lease").remaining_ttl, remaining_ttl);
     }
@@ -254,9 +254,9 @@ proptest! {
         let file = export_to_file(engine, directory.path());
         let expected = fingerprint(&reader);
         for kind in [EngineKind::Memory, EngineKind::RocksDb] {
-            let data = directory.path().join(format!("{kind:?}"));
-            prop_assert_eq!(import_and_find_problems(kind, &file, &data), Vec::<String>::new());
-            let imported = OpenDirectory::open(&data, None).expect("an intact directory").reader;
+            let data_dir = directory.path().join(format!("{kind:?}"));
+            prop_assert_eq!(import_and_find_problems(kind, &file, &data_dir), Vec::<String>::new());
+            let imported = OpenDirectory::open(&data_dir, None).expect("an intact directory").reader;
             prop_assert_eq!(fingerprint(&imported), expected.clone());
             prop_assert_eq!(imported.revision(), reader.revision());
         }

@@ -30,12 +30,12 @@ const LOG_BATCH_BYTES: usize = 4 << 20;
 struct Findings {
     summary: Vec<String>,
     problems: Vec<String>,
-    count: usize,
+    problem_count: usize,
 }
 
 impl Findings {
     fn problem(&mut self, text: String) {
-        self.count += 1;
+        self.problem_count += 1;
         if self.problems.len() < PROBLEMS_SHOWN_MAX {
             self.problems.push(text);
         }
@@ -45,11 +45,15 @@ impl Findings {
         for line in &self.summary {
             print_line(line);
         }
-        if self.count == 0 {
+        if self.problem_count == 0 {
             print_line("ok");
             return Ok(());
         }
-        Err(Failure::error(format!("{} problems found\n{}", self.count, self.problems.join("\n"))))
+        Err(Failure::error(format!(
+            "{} problems found\n{}",
+            self.problem_count,
+            self.problems.join("\n")
+        )))
     }
 }
 
@@ -180,15 +184,15 @@ fn decode_entry(payload: &Bytes) -> Result<(), prost::DecodeError> {
 
 fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     check_history(directory, findings)?;
-    let live = check_latest(directory, findings)?;
-    check_counts(directory, live, findings)?;
+    let live_key_count = check_latest(directory, findings)?;
+    check_counts(directory, live_key_count, findings)?;
     check_lease_keys(directory, findings)
 }
 
 /// Checks that each record's mod revision matches its revision key, and that its predecessor exists or is compacted.
 fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     let engine = directory.reader.engine();
-    let compacted = directory.reader.compact_revision();
+    let compact_revision = directory.reader.compact_revision();
     let mut records = 0u64;
     let mut pending: Vec<(Revision, Revision)> = Vec::new();
     let end = Revision::new(i64::MAX, i64::MAX);
@@ -197,7 +201,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
         let predecessors: Vec<Revision> = pending.iter().map(|(_, previous)| *previous).collect();
         let found = engine.multi_get_revisions(&predecessors)?;
         for ((rev, previous), found) in pending.drain(..).zip(found) {
-            if found.is_none() && previous.main > compacted {
+            if found.is_none() && previous.main > compact_revision {
                 findings.problem(format!(
                     "the record of revision {rev} refers to the missing predecessor {previous}"
                 ));
@@ -225,7 +229,7 @@ fn check_history(directory: &OpenDirectory, findings: &mut Findings) -> Result<(
     outcome?;
     check_predecessors(&mut pending, findings)?;
     findings.summary.push(format!(
-        "history: {records} records up to revision {}, compacted to {compacted}",
+        "history: {records} records up to revision {}, compacted to {compact_revision}",
         directory.reader.revision()
     ));
     Ok(())
@@ -249,14 +253,14 @@ fn check_record(rev: Revision, tombstone: bool, record: &RevisionRecord, finding
 /// Checks that every row of the latest-version table matches its history record. Returns the number of live keys.
 fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i64, Failure> {
     let engine = directory.reader.engine();
-    let mut live = 0;
+    let mut live_key_count = 0;
     let mut outcome = Ok(());
     engine.scan_latest(
         &KeyRange::all(),
         Direction::Forward,
         RowParts::Metadata,
         &mut |key, row| {
-            live += i64::from(!row.tombstone);
+            live_key_count += i64::from(!row.tombstone);
             let found = match engine.get_revision(row.revision) {
                 Ok(found) => found,
                 Err(error) => {
@@ -264,15 +268,15 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
                     return ControlFlow::Break(());
                 }
             };
-            let escaped = key.escape_ascii();
+            let escaped_key = key.escape_ascii();
             match found {
                 _ if row.tombstone => {
                     findings.problem(format!(
-                        "key {escaped} is deleted, but still has a row in the latest-version table"
+                        "key {escaped_key} is deleted, but still has a row in the latest-version table"
                     ));
                 }
                 None => findings.problem(format!(
-                    "key {escaped} was last changed at revision {}, whose record is missing",
+                    "key {escaped_key} was last changed at revision {}, whose record is missing",
                     row.revision
                 )),
                 Some((tombstone, record)) => {
@@ -280,7 +284,7 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
                     if pair.key != key || tombstone != row.tombstone || pair.version != row.version
                     {
                         findings.problem(format!(
-                            "key {escaped} and the record of revision {} contradict each other",
+                            "key {escaped_key} and the record of revision {} contradict each other",
                             row.revision
                         ));
                     }
@@ -290,25 +294,26 @@ fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i6
         },
     )?;
     outcome?;
-    findings.summary.push(format!("keys: {live} live"));
-    Ok(live)
+    findings.summary.push(format!("keys: {live_key_count} live"));
+    Ok(live_key_count)
 }
 
 fn check_counts(
     directory: &OpenDirectory,
-    live: i64,
+    live_key_count: i64,
     findings: &mut Findings,
 ) -> Result<(), Failure> {
-    let all = RangeRequest {
+    let count_request = RangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
         count_only: true,
         ..RangeRequest::default()
     };
-    let stored_count = directory.reader.range(&all)?.count;
-    if stored_count != live {
-        findings
-            .problem(format!("the stored key count is {stored_count}, but there are {live} keys"));
+    let stored_count = directory.reader.range(&count_request)?.count;
+    if stored_count != live_key_count {
+        findings.problem(format!(
+            "the stored key count is {stored_count}, but there are {live_key_count} keys"
+        ));
     }
     Ok(())
 }
@@ -318,10 +323,10 @@ fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Resul
     let engine = directory.reader.engine();
     let leases: BTreeSet<i64> =
         directory.reader.leases()?.into_iter().map(|lease| lease.id).collect();
-    let mut attached = 0u64;
+    let mut key_count = 0u64;
     let mut outcome = Ok(());
     engine.scan_rows(Table::LeaseKeys, b"", &mut |row, _| {
-        attached += 1;
+        key_count += 1;
         let Some((id, key)) = row.split_first_chunk::<8>() else {
             findings.problem("a row of the lease-to-key index is too short".to_owned());
             return ControlFlow::Continue(());
@@ -344,6 +349,6 @@ fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Resul
         ControlFlow::Continue(())
     })?;
     outcome?;
-    findings.summary.push(format!("leases: {} with {attached} keys", leases.len()));
+    findings.summary.push(format!("leases: {} with {key_count} keys", leases.len()));
     Ok(())
 }

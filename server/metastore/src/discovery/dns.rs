@@ -134,9 +134,9 @@ mod tests {
 
     #[test]
     fn local_member_is_named_and_peers_are_numbered() {
-        let local_urls = ListenUrl::parse("https://b.example:2380").expect("a URL");
+        let local_url = ListenUrl::parse("https://b.example:2380").expect("a URL");
         let local_urls =
-            BTreeMap::from([("10.0.0.2:2380".parse().expect("an address"), local_urls)]);
+            BTreeMap::from([("10.0.0.2:2380".parse().expect("an address"), local_url)]);
         let targets = [
             target("a.example", "10.0.0.1:2380"),
             target("b.example", "10.0.0.2:2380"),

@@ -341,8 +341,8 @@ async fn role_revoke_permission(context: Context) -> Result<(), Failure> {
         b"\0" => [b"range [", start, b", <open ended>"].concat(),
         end => [b"range [", start, b", ", end, b")"].concat(),
     };
-    let role = format!(" is revoked from role {name}");
-    let summary = [b"Permission of ", &*scope, role.as_bytes()].concat();
+    let suffix = format!(" is revoked from role {name}");
+    let summary = [b"Permission of ", &*scope, suffix.as_bytes()].concat();
     context.printer.summary(summary, response.header, &response)
 }
 

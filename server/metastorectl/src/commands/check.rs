@@ -190,7 +190,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
     let prefix = context.arguments.key("prefix");
     let clients = connect_all(&context.options, client_count).await?;
     check_prefix_is_empty(&clients[0], &prefix).await?;
-    let (keys, queue) = mpsc::channel(client_count);
+    let (key_sender, queue) = mpsc::channel(client_count);
     let producer = tokio::spawn({
         let prefix = prefix.clone();
         async move {
@@ -198,7 +198,7 @@ async fn perf(context: Context) -> Result<(), Failure> {
             let end = tokio::time::Instant::now() + PERF_DURATION;
             while tokio::time::Instant::now() < end {
                 ticks.tick().await;
-                if keys.send(random_key(&prefix, 256)).await.is_err() {
+                if key_sender.send(random_key(&prefix, 256)).await.is_err() {
                     return;
                 }
             }
@@ -297,11 +297,11 @@ async fn datascale(context: Context) -> Result<(), Failure> {
     print_line(format!(
         "Start data scale check for work load [{key_count} key-value pairs, {PAIR_BYTES} bytes per key-value, {client_count} concurrent clients]."
     ));
-    let (keys, queue) = mpsc::channel(client_count);
+    let (key_sender, queue) = mpsc::channel(client_count);
     let key_prefix = prefix.clone();
     tokio::spawn(async move {
         for _ in 0..key_count {
-            if keys.send(random_key(&key_prefix, HALF_PAIR_BYTES)).await.is_err() {
+            if key_sender.send(random_key(&key_prefix, HALF_PAIR_BYTES)).await.is_err() {
                 return;
             }
         }
@@ -323,7 +323,7 @@ async fn datascale(context: Context) -> Result<(), Failure> {
 /// Reads the member's resident memory from its metrics.
 async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Failure> {
     const NAME: &str = "process_resident_memory_bytes ";
-    let missing = || {
+    let report_missing_metric = || {
         print_line(format!(
             "FAIL: Could not read process_resident_memory_bytes {when} the put operations."
         ));
@@ -331,12 +331,12 @@ async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Fail
     };
     let metrics = tokio::time::timeout(options.command_timeout, fetch_metrics(options));
     let Ok(Some(text)) = metrics.await else {
-        return Err(missing());
+        return Err(report_missing_metric());
     };
     text.lines()
         .find_map(|line| line.strip_prefix(NAME))
         .and_then(|value| value.trim().parse().ok())
-        .ok_or_else(missing)
+        .ok_or_else(report_missing_metric)
 }
 
 /// Fetches `/metrics` from the first endpoint.

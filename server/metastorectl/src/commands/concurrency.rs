@@ -83,7 +83,7 @@ impl Session {
             return Err(Failure::error(self.expiry_error));
         }
         tokio::select! {
-            done = work => done,
+            result = work => result,
             _ = &mut self.keep_alive_task => Err(Failure::error(self.expiry_error)),
         }
     }
@@ -152,11 +152,12 @@ async fn enqueue(
             ..Default::default()
         })),
     };
-    let owner = pb::RequestOp { request: Some(Request::RequestRange(oldest_key_request(prefix))) };
+    let get_owner =
+        pb::RequestOp { request: Some(Request::RequestRange(oldest_key_request(prefix))) };
     let request = pb::TxnRequest {
         compare: vec![compare_create_revision(&key, 0)],
-        success: vec![put, owner.clone()],
-        failure: vec![get(key.clone()), owner],
+        success: vec![put, get_owner.clone()],
+        failure: vec![get(key.clone()), get_owner],
     };
     let response = client.kv().txn(request).await?.into_inner();
     let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -182,11 +183,11 @@ async fn wait_for_predecessors(
             ..oldest_key_request(prefix)
         };
         let response = client.kv().range(request).await?.into_inner();
-        let Some(last) = response.kvs.first() else {
+        let Some(predecessor) = response.kvs.first() else {
             return Ok(());
         };
-        let from = response.header.as_ref().map_or(0, |header| header.revision);
-        wait_for_deletion(client, decode_pair(last).key, from).await?;
+        let start_revision = response.header.as_ref().map_or(0, |header| header.revision);
+        wait_for_deletion(client, decode_pair(predecessor).key, start_revision).await?;
     }
 }
 
@@ -201,9 +202,13 @@ fn watch_key(
     Watch::new(client, create)
 }
 
-/// Waits until the key is deleted or the watch is canceled, e.g. because revision `from` has been compacted.
-async fn wait_for_deletion(client: &Client, key: Bytes, from: i64) -> Result<(), Failure> {
-    let mut responses = watch_key(client, key, Bytes::new(), from);
+/// Waits until the key is deleted or the watch is canceled, e.g. because `start_revision` has been compacted.
+async fn wait_for_deletion(
+    client: &Client,
+    key: Bytes,
+    start_revision: i64,
+) -> Result<(), Failure> {
+    let mut responses = watch_key(client, key, Bytes::new(), start_revision);
     while let Some(response) = responses.next().await? {
         if response.events.iter().any(|event| event.r#type == EventType::Delete as i32) {
             break;
@@ -264,14 +269,14 @@ async fn hold(
     name: &OsStr,
     value: &OsStr,
 ) -> Result<(), Failure> {
-    let own_key = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
-    context.printer.range(&own_key)?;
+    let key_response = session.run_while_alive(acquire(client, name, value, session.lease)).await?;
+    context.printer.range(&key_response)?;
     session.run_while_alive(wait_for_interrupt()).await?;
-    session.run_while_alive(delete(client, &acquired_key(&own_key))).await
+    session.run_while_alive(delete(client, &acquired_key(&key_response))).await
 }
 
-fn acquired_key(own_key: &pb::RangeResponse) -> Bytes {
-    let pair = own_key.kvs.first().map(decode_pair);
+fn acquired_key(key_response: &pb::RangeResponse) -> Bytes {
+    let pair = key_response.kvs.first().map(decode_pair);
     pair.unwrap_or_default().key
 }
 
@@ -286,10 +291,11 @@ async fn lock(context: Context) -> Result<(), Failure> {
         return hold(&context, &client, session, name, OsStr::new("")).await;
     };
     let acquisition = acquire(&client, name, OsStr::new(""), session.lease);
-    let own_key = session.run_while_alive(acquisition).await?;
-    let outcome = run_locked(program, arguments, &own_key, &mut session).await;
-    let unlocked = session.run_while_alive(delete(&client, &acquired_key(&own_key))).await;
-    outcome.and(unlocked)
+    let key_response = session.run_while_alive(acquisition).await?;
+    let outcome = run_locked(program, arguments, &key_response, &mut session).await;
+    let unlock_result =
+        session.run_while_alive(delete(&client, &acquired_key(&key_response))).await;
+    outcome.and(unlock_result)
 }
 
 /// Runs a command with the key of the lock in its environment; metastorectl exits with the command's exit code. When
@@ -297,13 +303,13 @@ async fn lock(context: Context) -> Result<(), Failure> {
 async fn run_locked(
     program: &OsStr,
     arguments: &[OsString],
-    own_key: &pb::RangeResponse,
+    key_response: &pb::RangeResponse,
     session: &mut Session,
 ) -> Result<(), Failure> {
-    let revision = own_key.header.as_ref().map_or(0, |header| header.revision);
+    let revision = key_response.header.as_ref().map_or(0, |header| header.revision);
     let mut child = tokio::process::Command::new(program)
         .args(arguments)
-        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(own_key)))
+        .env("ETCD_LOCK_KEY", OsStr::from_bytes(&acquired_key(key_response)))
         .env("ETCD_LOCK_REV", revision.to_string())
         .stdin(Stdio::null())
         .spawn()
@@ -311,12 +317,12 @@ async fn run_locked(
     let outcome = session.run_while_alive(async { Ok(child.wait().await?) }).await;
     let status = match outcome {
         Ok(status) => status,
-        Err(expired) => {
+        Err(failure) => {
             let id = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
             // The child may already have exited.
             let _ = id.map(|id| kill_process(id, Signal::TERM));
             child.wait().await?;
-            return Err(expired);
+            return Err(failure);
         }
     };
     match status.code() {

@@ -128,12 +128,12 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
     let (key, range_end) =
         keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
     let (sort_target, sort_order) = parse_sort(arguments.text("sort-by"), arguments.text("order"))?;
-    let bound = |name: &str| arguments.number(name).max(0);
+    let revision_flag = |name: &str| arguments.number(name).max(0);
     for (low, high) in [("min-create-rev", "max-create-rev"), ("min-mod-rev", "max-mod-rev")] {
-        if bound(high) > 0 && bound(low) > bound(high) {
+        if revision_flag(high) > 0 && revision_flag(low) > revision_flag(high) {
             return Err(Failure::new(
                 ExitCode::BadFeature,
-                format!("{low}(={}) > {high}(={})", bound(low), bound(high)),
+                format!("{low}(={}) > {high}(={})", revision_flag(low), revision_flag(high)),
             ));
         }
     }
@@ -141,16 +141,16 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
         key,
         range_end,
         limit: arguments.number("limit"),
-        revision: bound("rev"),
+        revision: revision_flag("rev"),
         sort_order,
         sort_target,
         serializable,
         keys_only: arguments.boolean("keys-only"),
         count_only: arguments.boolean("count-only"),
-        min_mod_revision: bound("min-mod-rev"),
-        max_mod_revision: bound("max-mod-rev"),
-        min_create_revision: bound("min-create-rev"),
-        max_create_revision: bound("max-create-rev"),
+        min_mod_revision: revision_flag("min-mod-rev"),
+        max_mod_revision: revision_flag("max-mod-rev"),
+        min_create_revision: revision_flag("min-create-rev"),
+        max_create_revision: revision_flag("max-create-rev"),
     })
 }
 

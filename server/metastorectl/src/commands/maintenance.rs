@@ -99,17 +99,17 @@ async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Res
         let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
         client.with_timeout(client.maintenance().alarm(request)).await
     };
-    let listed = call(pb::alarm_request::AlarmAction::Get, 0, 0).await?;
+    let list_response = call(pb::alarm_request::AlarmAction::Get, 0, 0).await?;
     if action == pb::alarm_request::AlarmAction::Get {
-        return context.printer.alarms(&listed);
+        return context.printer.alarms(&list_response);
     }
     // Like clientv3, disarm each alarm separately and merge the responses.
-    let mut cleared = pb::AlarmResponse::default();
-    for alarm in listed.alarms {
+    let mut merged_response = pb::AlarmResponse::default();
+    for alarm in list_response.alarms {
         let response = call(action, alarm.member_id, alarm.alarm).await?;
-        cleared.alarms.extend(response.alarms);
+        merged_response.alarms.extend(response.alarms);
     }
-    context.printer.alarms(&cleared)
+    context.printer.alarms(&merged_response)
 }
 
 async fn defrag(context: Context) -> Result<(), Failure> {
@@ -176,14 +176,14 @@ async fn move_leader(context: Context) -> Result<(), Failure> {
     for endpoint in &context.options.endpoints {
         let client = context.client_for(endpoint).await?;
         let status = client.status().await?;
-        let member = status.header.as_ref().map_or(0, |header| header.member_id);
-        if member != status.leader {
+        let member_id = status.header.as_ref().map_or(0, |header| header.member_id);
+        if member_id != status.leader {
             continue;
         }
         let request = pb::MoveLeaderRequest { target_id, ..Default::default() };
         let response = client.with_timeout(client.maintenance().move_leader(request)).await?;
         let json = json::response(response.header.as_ref()).end();
-        let summary = format!("Leadership transferred from {member:x} to {target_id:x}");
+        let summary = format!("Leadership transferred from {member_id:x} to {target_id:x}");
         return context.printer.summary_or_json(&summary, &response, json);
     }
     Err(Failure::bad_args(format!(

@@ -69,7 +69,7 @@ struct Mirror {
     prefix: Bytes,
     destination_prefix: Bytes,
     operations_max: usize,
-    copied: Arc<AtomicU64>,
+    copied_key_count: Arc<AtomicU64>,
 }
 
 async fn make_mirror(context: Context) -> Result<(), Failure> {
@@ -98,13 +98,13 @@ async fn make_mirror(context: Context) -> Result<(), Failure> {
         operations_max: usize::try_from(context.arguments.number("max-txn-ops"))
             .unwrap_or(1)
             .max(1),
-        copied: Arc::default(),
+        copied_key_count: Arc::default(),
     };
-    let copied = Arc::clone(&mirror.copied);
+    let copied_key_count = Arc::clone(&mirror.copied_key_count);
     tokio::spawn(async move {
         loop {
             tokio::time::sleep(REPORT_INTERVAL).await;
-            print_line(copied.load(Ordering::Relaxed).to_string());
+            print_line(copied_key_count.load(Ordering::Relaxed).to_string());
         }
     });
     let start = match context.arguments.number("rev") {
@@ -162,7 +162,7 @@ impl Mirror {
             ..Default::default()
         };
         self.destination.kv().put(request).await?;
-        self.copied.fetch_add(1, Ordering::Relaxed);
+        self.copied_key_count.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl Mirror {
                     }),
                 };
                 operations.push(pb::RequestOp { request: Some(request) });
-                self.copied.fetch_add(1, Ordering::Relaxed);
+                self.copied_key_count.fetch_add(1, Ordering::Relaxed);
             }
             self.commit(&mut operations).await?;
         }

@@ -94,11 +94,11 @@ async fn add(context: Context) -> Result<(), Failure> {
     let request =
         pb::MemberAddRequest { peer_ur_ls, is_learner: context.arguments.boolean("learner") };
     let response = client.with_timeout(client.cluster().member_add(request)).await?;
-    let added = response.member.clone().unwrap_or_default();
-    let role = if added.is_learner { " as learner " } else { " " };
+    let new_member = response.member.clone().unwrap_or_default();
+    let role = if new_member.is_learner { " as learner " } else { " " };
     let summary = format!(
         "Member {:16x} added{role}to cluster {:16x}",
-        added.id,
+        new_member.id,
         cluster_id(response.header.as_ref())
     );
     let json = json::members(
@@ -113,7 +113,7 @@ async fn add(context: Context) -> Result<(), Failure> {
             .members
             .iter()
             .flat_map(|member| {
-                let name = if member.id == added.id { name } else { &member.name };
+                let name = if member.id == new_member.id { name } else { &member.name };
                 member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
             })
             .collect();

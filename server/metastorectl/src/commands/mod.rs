@@ -209,11 +209,11 @@ fn commands() -> impl Iterator<Item = &'static Command> {
 /// # Errors
 /// A [`Failure`] if the command line is invalid or the command fails. The caller prints the message and exits with the code.
 pub fn run(arguments: &[OsString]) -> Result<(), Failure> {
-    let (command, rest) = match find(arguments)? {
+    let (command, rest) = match find_command(arguments)? {
         ParsedCommand::Command(command, rest) => (command, rest),
         ParsedCommand::Help(path, flags) => {
-            let known = GLOBAL_FLAGS.iter().chain([&VERSION_FLAG]);
-            if Arguments::parse(&flags, &known.collect::<Vec<_>>())?.boolean("version") {
+            let known_flags = GLOBAL_FLAGS.iter().chain([&VERSION_FLAG]);
+            if Arguments::parse(&flags, &known_flags.collect::<Vec<_>>())?.boolean("version") {
                 print_line(format!("metastorectl {}", env!("CARGO_PKG_VERSION")));
                 return Ok(());
             }
@@ -273,7 +273,7 @@ enum ParsedCommand {
 }
 
 /// Resolves the subcommand path. Flags may appear between subcommands, and a unique prefix may abbreviate each one.
-fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
+fn find_command(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
     let mut path: Vec<&'static str> = Vec::new();
     let mut rest = Vec::new();
     let mut remaining = arguments.iter();
@@ -297,7 +297,7 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
         }
         if argument == "help" && path.is_empty() {
             let topics: Vec<_> = remaining.cloned().collect();
-            return match find(&topics)? {
+            return match find_command(&topics)? {
                 ParsedCommand::Command(command, _) => {
                     Ok(ParsedCommand::Command(command, vec!["-h".into()]))
                 }
@@ -315,8 +315,8 @@ fn find(arguments: &[OsString]) -> Result<ParsedCommand, Failure> {
 }
 
 fn subcommands(path: &[&str]) -> BTreeSet<&'static str> {
-    let below = commands().filter(|command| command.path.starts_with(path));
-    below.filter_map(|command| command.path.get(path.len()).copied()).collect()
+    let descendants = commands().filter(|command| command.path.starts_with(path));
+    descendants.filter_map(|command| command.path.get(path.len()).copied()).collect()
 }
 
 /// Returns the subcommand of `path` that an argument names or abbreviates.
@@ -347,12 +347,12 @@ fn takes_value(argument: &str) -> bool {
     if argument.contains('=') {
         return false;
     }
-    let all = || GLOBAL_FLAGS.iter().chain(commands().flat_map(|command| command.flags));
+    let all_flags = || GLOBAL_FLAGS.iter().chain(commands().flat_map(|command| command.flags));
     let found = match argument.strip_prefix("--") {
-        Some(name) => all().find(|flag| flag.name == name),
+        Some(name) => all_flags().find(|flag| flag.name == name),
         None if argument.len() == 2 => {
             let letter = argument.chars().nth(1);
-            all().find(|flag| flag.short == letter)
+            all_flags().find(|flag| flag.short == letter)
         }
         None => None,
     };
@@ -417,16 +417,16 @@ fn help(path: &[&str]) -> String {
         "The command-line client of MetaStore and etcd.\n\nUsage:\n  metastorectl [command]\n",
     );
     for (title, tables) in GROUPS {
-        let listed: Vec<_> = tables
+        let group_commands: Vec<_> = tables
             .iter()
             .flat_map(|table| *table)
             .filter(|command| command.path.starts_with(path))
             .collect();
-        if listed.is_empty() {
+        if group_commands.is_empty() {
             continue;
         }
         let _ = write!(text, "\n{title}:\n");
-        for command in listed {
+        for command in group_commands {
             let _ = writeln!(text, "  {:24} {}", command.path.join(" "), command.help);
         }
     }
@@ -446,7 +446,7 @@ mod tests {
 
     fn command_path(line: &str) -> Option<Vec<&'static str>> {
         let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
-        match find(&arguments) {
+        match find_command(&arguments) {
             Ok(ParsedCommand::Command(command, _)) => Some(command.path.to_vec()),
             _ => None,
         }

@@ -118,7 +118,7 @@ impl GroupTotals {
 
 /// Statistics of either stored keys or observed writes, with separate totals for each entry of [`GROUPINGS`].
 struct Usage {
-    prefix_bytes: usize,
+    prefix_length: usize,
     depth: usize,
     totals_by_grouping: [GroupTotals; GROUPINGS.len()],
 }
@@ -127,7 +127,7 @@ impl Usage {
     fn add(&mut self, pair: &KeyValue) {
         let bytes = (pair.key.len() + pair.value.len()) as u64;
         let [prefixes, resources, namespaces] = &mut self.totals_by_grouping;
-        prefixes.add(group_prefix(&pair.key, self.prefix_bytes, self.depth), bytes);
+        prefixes.add(group_prefix(&pair.key, self.prefix_length, self.depth), bytes);
         if let Some((resource, namespace)) = parse_registry_key(&pair.key) {
             resources.add(resource.as_bytes(), bytes);
             if let Some(namespace) = namespace {
@@ -176,20 +176,20 @@ async fn usage(context: Context) -> Result<(), Failure> {
         ));
     }
     let number = |name| usize::try_from(arguments.number(name)).unwrap_or(usize::MAX);
-    let mut sample = arguments.duration("sample");
+    let mut sample_duration = arguments.duration("sample");
     let [mut stored, mut written] = [(); 2].map(|()| Usage {
-        prefix_bytes: prefix.len(),
+        prefix_length: prefix.len(),
         depth: number("depth"),
         totals_by_grouping: Default::default(),
     });
     let range = keys::range(prefix, None, true, false);
     let client = context.client().await?;
     scan(&client, range.clone(), &mut stored).await?;
-    if !sample.is_zero()
-        && let Err(failure) = sample_writes(&client, range, sample, &mut written).await
+    if !sample_duration.is_zero()
+        && let Err(failure) = sample_writes(&client, range, sample_duration, &mut written).await
     {
         eprintln!("Warning: cannot measure writes: {}", failure.message);
-        sample = Duration::ZERO;
+        sample_duration = Duration::ZERO;
     }
     let status = client.status().await;
     let problems = match &status {
@@ -204,7 +204,8 @@ async fn usage(context: Context) -> Result<(), Failure> {
              too low: rejected writes are not counted."
         );
     }
-    let report = Report { stored, written, sample, top: number("top"), status: status.ok() };
+    let report =
+        Report { stored, written, sample_duration, top: number("top"), status: status.ok() };
     if format == Format::Json {
         print_line(report.to_json());
     } else {
@@ -294,7 +295,7 @@ async fn sample_writes(
 struct Report {
     stored: Usage,
     written: Usage,
-    sample: Duration,
+    sample_duration: Duration,
     top: usize,
     status: Option<pb::StatusResponse>,
 }
@@ -330,7 +331,8 @@ impl Report {
     }
 
     fn rate(&self, amount: u64) -> Option<f64> {
-        (!self.sample.is_zero()).then(|| amount as f64 / self.sample.as_secs_f64())
+        (!self.sample_duration.is_zero())
+            .then(|| amount as f64 / self.sample_duration.as_secs_f64())
     }
 
     fn is_approximate(&self) -> bool {
@@ -338,7 +340,7 @@ impl Report {
             .totals_by_grouping
             .iter()
             .chain(&self.written.totals_by_grouping)
-            .any(|tally| tally.has_evicted)
+            .any(|totals| totals.has_evicted)
     }
 
     fn to_json(&self) -> String {
@@ -456,16 +458,16 @@ mod tests {
 
     #[test]
     fn group_totals_are_bounded_and_keep_the_largest_groups() {
-        let mut tally = GroupTotals::default();
-        tally.add(b"large", 1 << 20);
+        let mut totals = GroupTotals::default();
+        totals.add(b"large", 1 << 20);
         for number in 0..3 * GROUPS_MAX {
-            tally.add(number.to_string().as_bytes(), 10);
-            tally.add(b"busy", 0);
-            assert!(tally.groups.len() <= GROUPS_MAX);
+            totals.add(number.to_string().as_bytes(), 10);
+            totals.add(b"busy", 0);
+            assert!(totals.groups.len() <= GROUPS_MAX);
         }
-        assert!(tally.has_evicted);
-        assert_eq!(tally.total.count, 1 + 6 * GROUPS_MAX as u64);
-        assert_eq!(tally.get(b"large"), CountAndBytes { count: 1, bytes: 1 << 20 });
-        assert_eq!(tally.get(b"busy").count, 3 * GROUPS_MAX as u64);
+        assert!(totals.has_evicted);
+        assert_eq!(totals.total.count, 1 + 6 * GROUPS_MAX as u64);
+        assert_eq!(totals.get(b"large"), CountAndBytes { count: 1, bytes: 1 << 20 });
+        assert_eq!(totals.get(b"busy").count, 3 * GROUPS_MAX as u64);
     }
 }

@@ -60,24 +60,24 @@ fn key_range_from_environment() -> Result<Vec<OsString>, Failure> {
     }
 }
 
-fn parse(arguments: &Arguments, environment: &[OsString]) -> Result<WatchArguments, Failure> {
-    let (watched, exec) = match arguments.separator {
+fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchArguments, Failure> {
+    let (key_range, exec) = match arguments.separator {
         Some(position) => arguments.positional.split_at(position),
         None => (arguments.positional.as_slice(), [].as_slice()),
     };
     if arguments.separator.is_some() && exec.is_empty() {
         return Err(Failure::bad_args("a command is missing after --"));
     }
-    let watched = match (watched, environment) {
-        (watched, []) => watched,
-        ([], environment) => environment,
+    let key_range = match (key_range, environment_range) {
+        (key_range, []) => key_range,
+        ([], environment_range) => environment_range,
         _ => {
             return Err(Failure::bad_args(
                 "the key is given twice: as an argument and in ETCDCTL_WATCH_KEY",
             ));
         }
     };
-    let (key, end) = match watched {
+    let (key, end) = match key_range {
         [] => return Err(Failure::bad_args(BAD_ARGUMENT_COUNT)),
         [key, end] => (key, Some(end)),
         [key, ..] => (key, None),
@@ -141,12 +141,13 @@ fn request(union: RequestUnion) -> pb::WatchRequest {
 }
 
 async fn watch(context: Context) -> Result<(), Failure> {
-    let environment = key_range_from_environment()?;
+    let environment_range = key_range_from_environment()?;
     let interactive = context.arguments.boolean("interactive");
-    let spec = if interactive { None } else { Some(parse(&context.arguments, &environment)?) };
+    let spec =
+        if interactive { None } else { Some(parse(&context.arguments, &environment_range)?) };
     let client = context.client().await?;
     let Some(spec) = spec else {
-        return run_interactive(&context, WatchStream::open(&client), &environment).await;
+        return run_interactive(&context, WatchStream::open(&client), &environment_range).await;
     };
     let exec_by_watch_id = [spec.exec];
     let mut watch = Watch::new(&client, spec.create);
@@ -164,7 +165,7 @@ fn canceled_by_server() -> Failure {
 async fn run_interactive(
     context: &Context,
     mut stream: WatchStream,
-    environment: &[OsString],
+    environment_range: &[OsString],
 ) -> Result<(), Failure> {
     let mut exec_by_watch_id = Vec::new();
     let mut pending_request = None;
@@ -191,7 +192,7 @@ async fn run_interactive(
                 "error reading watch request line: EOF",
             ));
         };
-        match parse_input(&line, environment)? {
+        match parse_input(&line, environment_range)? {
             WatchInput::Watch(spec) => {
                 let create = request(RequestUnion::CreateRequest(spec.create));
                 exec_by_watch_id.push(spec.exec);
@@ -212,19 +213,19 @@ enum WatchInput {
     Invalid(String),
 }
 
-fn parse_input(line: &[u8], environment: &[OsString]) -> Result<WatchInput, Failure> {
+fn parse_input(line: &[u8], environment_range: &[OsString]) -> Result<WatchInput, Failure> {
     let words = split_arguments(line)?;
     let quoted = quote(line);
     match words.first().map(|word| word.as_bytes()) {
         Some(b"progress") => Ok(WatchInput::Progress),
-        Some(b"watch") if words.len() < 2 && environment.is_empty() => {
+        Some(b"watch") if words.len() < 2 && environment_range.is_empty() => {
             Ok(WatchInput::Invalid(format!("{quoted} is missing the key to watch")))
         }
         Some(b"watch") => {
             let flags: Vec<_> = FLAGS.iter().collect();
             let arguments = Arguments::parse(&words[1..], &flags)
                 .map_err(|failure| Failure::bad_args(failure.message))?;
-            Ok(WatchInput::Watch(parse(&arguments, environment)?))
+            Ok(WatchInput::Watch(parse(&arguments, environment_range)?))
         }
         _ => Ok(WatchInput::Invalid(format!("{quoted} is neither watch nor progress"))),
     }
@@ -298,11 +299,12 @@ async fn exec_for_event(
 mod tests {
     use super::*;
 
-    fn parse_line(line: &str, key: &str) -> Result<WatchArguments, Failure> {
+    fn parse_line(line: &str, environment_key: &str) -> Result<WatchArguments, Failure> {
         let words: Vec<_> = line.split(' ').map(OsString::from).collect();
         let arguments = Arguments::parse(&words, &FLAGS.iter().collect::<Vec<_>>())?;
-        let environment: Vec<_> = key.split_terminator(' ').map(OsString::from).collect();
-        parse(&arguments, &environment)
+        let environment_range: Vec<_> =
+            environment_key.split_terminator(' ').map(OsString::from).collect();
+        parse(&arguments, &environment_range)
     }
 
     #[test]

@@ -242,7 +242,7 @@ fn event(event: &mvccpb::Event) -> String {
 
 /// Formats a member; IDs are hexadecimal strings with `--hex`.
 pub fn member(member: &pb::Member, hex: bool) -> String {
-    let texts = |texts: &[String]| texts.iter().map(|text| string(text)).collect::<Vec<_>>();
+    let json_strings = |texts: &[String]| texts.iter().map(|text| string(text)).collect::<Vec<_>>();
     let object = if hex {
         Object::new().raw("ID", &string(&hex_id(member.id)))
     } else {
@@ -250,8 +250,8 @@ pub fn member(member: &pb::Member, hex: bool) -> String {
     };
     object
         .text("name", &member.name)
-        .list("peerURLs", &texts(&member.peer_ur_ls))
-        .list("clientURLs", &texts(&member.client_ur_ls))
+        .list("peerURLs", &json_strings(&member.peer_ur_ls))
+        .list("clientURLs", &json_strings(&member.client_ur_ls))
         .boolean("isLearner", member.is_learner)
         .end()
 }

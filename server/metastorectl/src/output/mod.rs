@@ -227,12 +227,12 @@ impl Printer {
     pub fn lease_time_to_live(
         &self,
         response: &pb::LeaseTimeToLiveResponse,
-        keys: bool,
+        show_keys: bool,
     ) -> PrintResult {
         let items: Vec<_> = response.keys.iter().map(|key| json::bytes(key)).collect();
         self.print(
             &response.header.unwrap_or_default(),
-            || simple::lease_time_to_live(response, keys),
+            || simple::lease_time_to_live(response, show_keys),
             || fields::lease_time_to_live(self, response),
             || {
                 json::flat_response(response.header.as_ref())
@@ -456,31 +456,31 @@ impl Printer {
         )
     }
 
-    /// Prints the result of `role list` or `user list`. `name` is the JSON field: `roles` or `users`.
+    /// Prints the result of `role list` or `user list`. `field_name` is the JSON field: `roles` or `users`.
     pub fn names(
         &self,
-        name: &'static str,
+        field_name: &'static str,
         names: &[String],
         header: Option<&pb::ResponseHeader>,
         response: &impl Message,
     ) -> PrintResult {
         // etcdctl has no `fields` format for users.
-        if self.format == Format::Fields && name == "users" {
+        if self.format == Format::Fields && field_name == "users" {
             return self.unsupported();
         }
-        let texts: Vec<_> = names.iter().map(|name| string(name)).collect();
+        let json_strings: Vec<_> = names.iter().map(|name| string(name)).collect();
         self.print(
             response,
             || simple::lines(names),
             || fields::roles(self, header, names),
-            || json::response(header).list(name, &texts).end(),
+            || json::response(header).list(field_name, &json_strings).end(),
         )
     }
 
     /// Prints the result of `user get`.
     pub fn user(&self, name: &str, response: &pb::AuthUserGetResponse) -> PrintResult {
-        let texts: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
-        let json = json::response(response.header.as_ref()).list("roles", &texts).end();
+        let json_strings: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
+        let json = json::response(response.header.as_ref()).list("roles", &json_strings).end();
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         self.summary_or_json(&format!("User: {name}\nRoles:{roles}"), response, json)
     }

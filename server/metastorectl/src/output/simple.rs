@@ -98,7 +98,7 @@ pub const fn event_type(number: i32) -> &'static str {
 }
 
 /// Formats the result of `lease timetolive`.
-pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) -> Vec<u8> {
+pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, show_keys: bool) -> Vec<u8> {
     if response.granted_ttl == 0 && response.ttl == -1 {
         return format!("lease {:016x} already expired\n", response.id).into_bytes();
     }
@@ -107,7 +107,7 @@ pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) ->
         response.id, response.granted_ttl, response.ttl
     )
     .into_bytes();
-    if keys {
+    if show_keys {
         text.extend_from_slice(b", attached keys([");
         text.extend_from_slice(&response.keys.join(&b' '));
         text.extend_from_slice(b"])");
@@ -143,7 +143,7 @@ pub fn status_rows(endpoints: &[(String, pb::StatusResponse)]) -> Vec<Vec<String
     endpoints
         .iter()
         .map(|(endpoint, status)| {
-            let member = status.header.as_ref().map_or(0, |header| header.member_id);
+            let member_id = status.header.as_ref().map_or(0, |header| header.member_id);
             let percent_in_use = match status.db_size {
                 0 => 0,
                 size => status.db_size_in_use * 100 / size,
@@ -151,14 +151,14 @@ pub fn status_rows(endpoints: &[(String, pb::StatusResponse)]) -> Vec<Vec<String
             let downgrade = status.downgrade_info.clone().unwrap_or_default();
             vec![
                 endpoint.clone(),
-                hex_id(member),
+                hex_id(member_id),
                 status.version.clone(),
                 status.storage_version.clone(),
                 bytes(status.db_size),
                 bytes(status.db_size_in_use),
                 format!("{}%", 100 - percent_in_use),
                 bytes(status.db_size_quota),
-                (status.leader == member).to_string(),
+                (status.leader == member_id).to_string(),
                 status.is_learner.to_string(),
                 status.raft_term.to_string(),
                 status.raft_index.to_string(),

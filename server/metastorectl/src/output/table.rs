@@ -11,21 +11,21 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
             rows.iter().map(|row| width(&row[column])).chain([width(title)]).max().unwrap_or(0)
         })
         .collect();
-    let line = |left: char, middle: char, right: char| {
+    let border = |left: char, middle: char, right: char| {
         let parts: Vec<_> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         format!("{left}{}{right}\n", parts.join(&middle.to_string()))
     };
     let row = |cells: Vec<String>| format!("│{}│\n", cells.join("│"));
-    let mut text = line('┌', '┬', '┐');
+    let mut text = border('┌', '┬', '┐');
     let titles = header.iter().zip(&widths).map(|(title, &width)| format!(" {title:^width$} "));
     text.push_str(&row(titles.collect()));
     if !rows.is_empty() {
-        text.push_str(&line('├', '┼', '┤'));
+        text.push_str(&border('├', '┼', '┤'));
     }
     for cells in rows {
         let cells = cells.iter().zip(&widths).map(|(cell, &width)| format!(" {cell:>width$} "));
         text.push_str(&row(cells.collect()));
     }
-    text.push_str(&line('└', '┴', '┘'));
+    text.push_str(&border('└', '┴', '┘'));
     text
 }
