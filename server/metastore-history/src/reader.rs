@@ -160,7 +160,7 @@ impl<'a> Reader<'a> {
         Ok(unchanged.is_empty())
     }
 
-    /// Returns the revision that is `revisions` before the archive's end, or 1 to search everything.
+    /// Returns the archive's last revision minus `revisions`, or 1 to search everything.
     pub fn lookback_start(&self, revisions: i64) -> i64 {
         match (self.source, self.end) {
             (Source::Archive(timelines), Some(end)) => {
@@ -184,7 +184,7 @@ impl<'a> Reader<'a> {
         newest.revision_at(time_ms.min(end.complete_ms), end).await.unwrap_or(1)
     }
 
-    /// Visits the revisions that changed a key range, from `first` or the oldest available one. Of an archive, only the
+    /// Visits the revisions that changed a key range, from `first` or the oldest available one. In an archive, only the
     /// newest timeline is read.
     pub async fn revisions(
         &self,

@@ -14,14 +14,14 @@ use crate::snapshot::Snapshot;
 use crate::text::{RestorePoint, SECOND_MS, format_time, max_plausible_time};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
-/// How many extra unmerged files to read before the start revision: the files of two archivers can overlap.
+/// How many extra unmerged files from before the start revision are read: the files of two archivers can overlap.
 const OVERLAP_FILES: usize = 2;
 /// How many times a reader lists the files, since an archiver may merge and delete listed files before they are read.
 const LIST_ATTEMPTS_MAX: usize = 3;
 /// The time of a change is only known as an interval. If a restore point falls inside that interval, the change is
 /// excluded; but if the interval is longer than this limit, the restore point is rejected.
 const UNCERTAINTY_MAX_MS: i64 = 2 * SECOND_MS;
-/// How many revisions [`Timeline::has_diverged`] compares, and its timeout.
+/// How many revisions [`Timeline::has_diverged`] compares, and how long it may take.
 const COMPARED_REVISIONS: i64 = 256;
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(10);
 const TOO_OLD: &str =

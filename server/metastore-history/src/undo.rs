@@ -76,7 +76,7 @@ pub struct Flags {
     /// Show the fields that each write changes. The contents of Secrets are masked
     #[arg(long)]
     diff: bool,
-    /// Directory for the file with the overwritten values, from which the undo can be reverted [default:
+    /// Directory in which the overwritten values are saved, so that the undo can be reverted [default:
     /// ~/.local/state/metastore-history]
     #[arg(long, value_name = "DIRECTORY")]
     save_dir: Option<PathBuf>,
@@ -89,7 +89,7 @@ pub struct Flags {
     /// Check again after this time, and restore objects that a Kubernetes controller has deleted meanwhile. 0s: do not check
     #[arg(long, default_value = "30s", value_parser = text::parse_duration, value_name = "DURATION")]
     recheck_after: Duration,
-    /// The revision of a dry run that the user has confirmed. Keys that clients have written since are not changed or deleted
+    /// The revision of a dry run that the user has confirmed. Keys that clients wrote after it are not changed or deleted
     #[arg(long, hide = true)]
     planned_at: Option<i64>,
     /// The command name to print in the "to revert it" hint, for an undo that runs in a Pod. If set, the hint lists
@@ -890,7 +890,7 @@ impl<'a> Undo<'a> {
                             if is_written {
                                 self.report.written += 1;
                                 applied_writes.push(write.clone());
-                                // An earlier plan may have omitted this key because it raced with a deletion.
+                                // An earlier plan may have omitted this key because planning raced with a deletion.
                                 if self.unwritten_items.remove(&write.item) {
                                     self.report.not_written -= 1;
                                     let item = std::slice::from_ref(&write.item);

@@ -90,7 +90,7 @@ pub async fn resolve_identity(
     }
 }
 
-/// Returns this member if it is the first member of a new mirror cluster, which copies the source cluster's data.
+/// Returns this member if it bootstraps a new mirror cluster, and therefore has to copy the source cluster's data.
 /// Returns `None` if this member is joining an existing cluster.
 ///
 /// # Errors

@@ -26,14 +26,14 @@ pub struct MemoryBudget {
     pub proposals: usize,
     /// The cache of recent events, for slightly lagging watchers.
     pub recent_events: usize,
-    /// Events between the apply thread and the watch hub. Large catch-up responses may use the same amount again.
+    /// Events between the apply thread and the watch hub. Large catch-up responses may use this much in addition.
     pub watch_inbox: usize,
     /// Whether the allocator should spend CPU time to save memory.
     pub is_low_memory: bool,
 }
 
 impl MemoryBudget {
-    /// Divides `--memory-budget-bytes`, capped at the available memory. 0 selects the cgroup limit, if there is one.
+    /// Caps `--memory-budget-bytes` at the available memory, and splits it into shares. 0 selects the cgroup limit, if there is one.
     pub fn from_option(bytes: u64) -> Self {
         // RocksDB maps memory for its cache up front, and aborts if that fails.
         let machine = rustix::system::sysinfo();

@@ -154,7 +154,7 @@ async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> boo
     join_all(probes).await.into_iter().all(|is_running| is_running)
 }
 
-/// Returns an error message once the cluster is mirroring while this member has no client for the source.
+/// If this member has no client for the source, waits until the cluster is mirroring, and returns an error message.
 /// Never returns if the member has such a client.
 pub async fn detect_mirroring_without_source(keyspace: &Keyspace, source: &Source) -> String {
     if let Ok(Some(_)) = source {

@@ -92,7 +92,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let directory = prepare_data_directory(&config)?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
-    // The member reserves disk space in a file. Release that space only after binding the ports, so that a duplicate
+    // The member keeps a file that reserves disk space. Release that space only after binding the ports, so that a duplicate
     // process cannot release the space of a running member.
     reserve::release_if_needed(&directory);
     // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.

@@ -88,7 +88,7 @@ async fn resolve(targets: Vec<SrvRecord>) -> Vec<(SrvRecord, SocketAddr)> {
     resolved
 }
 
-/// Names the targets as etcd does: this member gets its own name and the others get numbers. Their names are
+/// Names the targets as etcd does: this member gets its own name and the others get numbers. The others' names are
 /// irrelevant, because member ids are derived from URLs.
 fn name_members(
     local_name: &str,

@@ -21,7 +21,7 @@ use crate::terminal::print_line;
 
 /// The duration of `check perf`.
 const PERF_DURATION: Duration = Duration::from_secs(60);
-/// To pass, `check perf` must stay within these three thresholds.
+/// To pass, `check perf` must stay within the following three thresholds.
 const THROUGHPUT_RATIO_MIN: f64 = 0.9;
 const LATENCY_SECONDS_MAX: f64 = 0.5;
 const STDDEV_SECONDS_MAX: f64 = 0.1;
@@ -44,7 +44,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "prefix",
                 Kind::Bytes,
                 "/etcdctl-check-perf/",
-                "Prefix of the keys that are written, and deleted at the end",
+                "Prefix of the test keys, which are deleted at the end",
             ),
             AUTO_COMPACT_FLAG,
             AUTO_DEFRAG_FLAG,
@@ -61,7 +61,7 @@ pub(super) const COMMANDS: &[Command] = &[
                 "prefix",
                 Kind::Bytes,
                 "/etcdctl-check-datascale/",
-                "Prefix of the keys that are written, and deleted at the end",
+                "Prefix of the test keys, which are deleted at the end",
             ),
             AUTO_COMPACT_FLAG,
             AUTO_DEFRAG_FLAG,

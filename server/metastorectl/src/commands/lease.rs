@@ -129,7 +129,7 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
         }
         return context.printer.lease_keep_alive(&response);
     }
-    // The lease's TTL is unknown until the first response, so use clientv3's timeout for the first renewal instead.
+    // The lease's TTL is unknown until the first response, so assume that it equals clientv3's first-keepalive timeout.
     let ttl = context.options.dial.dial_timeout + Duration::from_secs(1);
     let print_renewal = |response: &_| context.printer.lease_keep_alive(response);
     renew_until_expired(&client, id, Instant::now(), ttl, print_renewal).await?;

@@ -179,7 +179,7 @@ async fn rollback(context: Context) -> Result<(), Failure> {
 }
 
 /// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member needs that cluster
-/// to serve clients. Waiting lets the user start etcd just before the rollback, so that its leases do not expire.
+/// to serve clients. Waiting lets the user start etcd just before the rollback, so that no leases expire in etcd.
 async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Failure> {
     let mut has_warned = false;
     loop {

@@ -94,7 +94,7 @@ impl GroupTotals {
         self.groups.insert(name.to_vec(), CountAndBytes { count: 1, bytes });
     }
 
-    /// Keeps the half of the groups with the largest share of either the count or the bytes.
+    /// Evicts half of the groups, and keeps those with the largest share of the total count or bytes.
     fn evict(&mut self) {
         let product = |a, b| u128::from(a) * u128::from(b);
         let mut groups: Vec<_> = self.groups.drain().collect();
