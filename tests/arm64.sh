@@ -7,7 +7,7 @@ set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-native=$(realpath "${BIN_DIR:-$target/debug}")
+amd64_binaries=$(realpath "${BIN_DIR:-$target/debug}")
 readonly triple=aarch64-unknown-linux-gnu sysroot=/usr/aarch64-linux-gnu
 
 if ! hash aarch64-linux-gnu-g++ qemu-aarch64 2>/dev/null; then
@@ -40,16 +40,16 @@ eventually() {
 
 # exec_on ARCHITECTURE BINARY ARGUMENTS... replaces the shell, so that a background job has the binary's PID.
 exec_on() {
-    [ "$1" = arm64 ] || exec "$native/$2" "${@:3}"
+    [ "$1" = arm64 ] || exec "$amd64_binaries/$2" "${@:3}"
     exec qemu-aarch64 -cpu neoverse-n1 -L $sysroot "$target/$triple/debug/$2" "${@:3}"
 }
 run_on() { (exec_on "$@"); }
 kill_all() { { jobs -pr | xargs -r kill -KILL || true; wait; } 2>/dev/null; }
 trap kill_all EXIT
 
-declare -A client=([amd64]=http://127.0.0.1:26479 [arm64]=http://127.0.0.1:26489)
-declare -A peer=([amd64]=http://127.0.0.1:26480 [arm64]=http://127.0.0.1:26490)
-ctl() { run_on "$1" metastorectl --endpoints="${client[$1]}" --dial-timeout=30s --command-timeout=30s "${@:2}"; }
+declare -A client_url=([amd64]=http://127.0.0.1:26479 [arm64]=http://127.0.0.1:26489)
+declare -A peer_url=([amd64]=http://127.0.0.1:26480 [arm64]=http://127.0.0.1:26490)
+ctl() { run_on "$1" metastorectl --endpoints="${client_url[$1]}" --dial-timeout=30s --command-timeout=30s "${@:2}"; }
 # The linearizable read waits until the member has caught up.
 hashkv() { ctl "$1" get key >/dev/null && ctl "$1" endpoint hashkv | cut -d, -f2-; }
 is_deleted() { ctl "$1" get "$2" --count-only -w fields | grep -x '"Count" : 0'; }
@@ -57,7 +57,7 @@ is_deleted() { ctl "$1" get "$2" --count-only -w fields | grep -x '"Count" : 0';
 # start ARCHITECTURE DATA_DIRECTORY FLAGS...
 start() {
     exec_on "$1" metastore --name="$1" --engine="$engine" --data-dir="$2" --snapshot-count=5 --snapshot-catchup-entries=1 \
-        --{listen,advertise}-client-urls="${client[$1]}" --{listen,initial-advertise}-peer-urls="${peer[$1]}" \
+        --{listen,advertise}-client-urls="${client_url[$1]}" --{listen,initial-advertise}-peer-urls="${peer_url[$1]}" \
         --election-timeout=3000 "${@:3}" &>>"$2.log" &
     eventually ctl "$1" get key
 }
@@ -66,7 +66,7 @@ check_portability() {
     local engine=$1 from=$2 to=$3 name=$1-$2 lease hash number
     say "$engine: put, get, watch and lease expiry on $from"
     start "$from" "$name"
-    exec_on "$from" metastorectl --endpoints="${client[$from]}" --dial-timeout=30s watch key --rev=1 >"$name.watch" &
+    exec_on "$from" metastorectl --endpoints="${client_url[$from]}" --dial-timeout=30s watch key --rev=1 >"$name.watch" &
     # `char` is signed on x86-64 and unsigned on arm64, so the keys include bytes above 127.
     for number in 1 2 3; do seq "${number}000" | ctl "$from" put "é$number"; done
     ctl "$from" put key value
@@ -77,7 +77,7 @@ check_portability() {
     eventually is_deleted "$from" leased
     hash=$(hashkv "$from")
     ctl "$from" snapshot save "$name.db" 2>>"$name.log"
-    exec_on "$from" metastore-history archive --endpoints="${client[$from]}" --to="$name.archive" &>>"$name.log" &
+    exec_on "$from" metastore-history archive --endpoints="${client_url[$from]}" --to="$name.archive" &>>"$name.log" &
     eventually run_on "$to" metastore-history export --from="$name.archive" "$name.exported.db"
     expect value "$(run_on "$to" metastore-history show key=key --from="$name.exported.db" 2>>"$name.log")"
     kill_all
@@ -95,8 +95,8 @@ check_portability() {
     say "$engine: $from restarts, and $to joins its cluster"
     start "$from" "$name"
     expect "$hash" "$(hashkv "$from")"
-    ctl "$from" member add "$to" --peer-urls="${peer[$to]}"
-    start "$to" "$name-joined" --initial-cluster-state=existing --initial-cluster="$from=${peer[$from]},$to=${peer[$to]}"
+    ctl "$from" member add "$to" --peer-urls="${peer_url[$to]}"
+    start "$to" "$name-joined" --initial-cluster-state=existing --initial-cluster="$from=${peer_url[$from]},$to=${peer_url[$to]}"
     expect "$hash" "$(hashkv "$to")"
     ctl "$to" put key replicated
     expect replicated "$(ctl "$from" get key --print-value-only)"

@@ -25,10 +25,10 @@ tests/kubernetes/control-plane.sh undo
 tests/kubernetes/control-plane.sh incidents
 for etcd in "$(older_etcd 3.5.15)" "$(older_etcd 3.6.5)" "$(tests/tools/install.sh | tail -n 1)/etcd"; do
     say "$("$etcd" --version | head -n 1)"
-    skipped=(--skip differential)
+    skip_flags=(--skip differential)
     # The two older versions do not check permissions in nested transactions: GHSA-rfx7-8w68-q57q.
-    [[ $etcd != */etcd-3.[56].* ]] || skipped+=(--skip an_undo_has_the_permissions)
-    METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test members -- history:: "${skipped[@]}"
+    [[ $etcd != */etcd-3.[56].* ]] || skip_flags+=(--skip an_undo_has_the_permissions)
+    METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test members -- history:: "${skip_flags[@]}"
     METASTORE_BIN=$etcd tests/kubernetes/control-plane.sh undo
 done
 METASTORE_BIN=$etcd tests/kubernetes/control-plane.sh incidents

@@ -77,15 +77,15 @@ cpu_ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/
 # also serves a watch that mimics an API server. The archiver watches one follower, and its cost is that follower's
 # extra CPU time compared with the other follower. Separate runs with and without an archiver would be too noisy.
 measure_overhead() {
-    local other=$1 cache=$2 number round watched before
+    local other_watches=$1 cache_bytes=$2 number round watched before
     shift 2
     start_cluster
-    [ "$other" = no ] || for number in 1 2 3; do
+    [ "$other_watches" = no ] || for number in 1 2 3; do
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$number metastorectl watch --prefix bench/ --prev-kv -w protobuf >/dev/null &
     done
     for round in $(seq "${ROUNDS:-6}"); do
         watched=$((1 + round % 2))
-        ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache"
+        ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache_bytes"
         eventually is_cache_loaded
         before=$(cpu_ticks)
         put --seconds 10 "$@" >/dev/null
@@ -94,7 +94,7 @@ measure_overhead() {
         eventually is_archived
         stop "$archiver"
     done >"$work/costs"
-    jq --slurp --raw-output --arg row "$other | $cache | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
+    jq --slurp --raw-output --arg row "$other_watches | $cache_bytes | $*" '"| \($row) | \(add / length * 10 | round / 10) | \(min) to \(max) |"' "$work/costs"
     clean
 }
 
@@ -102,16 +102,16 @@ puts() {
     echo "| Other watches | --cache-bytes | Load | Extra CPU time of three members, % | Range |"
     echo "|---|--:|---|--:|--:|"
     # The archiver's default cache size, and a size too small to cache any key.
-    for cache in $((128 << 20)) 1; do
-        for other in yes no; do
-            measure_overhead "$other" "$cache" --rate 500
-            measure_overhead "$other" "$cache" --clients 256
+    for cache_bytes in $((128 << 20)) 1; do
+        for other_watches in yes no; do
+            measure_overhead "$other_watches" "$cache_bytes" --rate 500
+            measure_overhead "$other_watches" "$cache_bytes" --clients 256
         done
     done
 }
 
 outage() {
-    local bucket=s3://bucket/history versitygw s3_pid minute last_revision archived
+    local bucket=s3://bucket/history versitygw s3_pid minute last_revision archived_revision
     export AWS_ACCESS_KEY_ID=access AWS_SECRET_ACCESS_KEY=secret-secret AWS_REGION=us-east-1 AWS_ENDPOINT=http://127.0.0.1:23890
     versitygw=$(tests/kubernetes/install-stores.sh versitygw | tail -n 1)/versitygw
     start_s3() {
@@ -140,9 +140,9 @@ outage() {
     sleep $((10 + RANDOM % 5))
     last_revision=$(revision)
     kill -KILL "$archiver" "${member_pids[@]}"
-    archived=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
+    archived_revision=$(metastore-history status --from="$bucket" -w json | jq '.timelines[-1].revision')
     metastore-history export --from="$bucket" --scratch-dir="$work" "$work/exported.db"
-    echo "all members and the archiver were killed: the last $(((last_revision - archived) * 2)) ms of puts are missing"
+    echo "all members and the archiver were killed: the last $(((last_revision - archived_revision) * 2)) ms of puts are missing"
     clean
 }
 

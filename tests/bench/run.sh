@@ -27,13 +27,13 @@ source .ci/scripts/environment.sh release
 cargo build --release --package metastore-bench --package metastore-server
 server=${METASTORE_BENCH_SERVER:-$target/release/metastore}
 
-page=(--page "$root/tests/bench/results.md" --etcd-benchmark "$etcd_bin/benchmark")
+report_flags=(--page "$root/tests/bench/results.md" --etcd-benchmark "$etcd_bin/benchmark")
 for argument in "$@"; do
   case $argument in
     # A partial run must not overwrite the full table in tests/bench/results.md.
-    --quick | --only* | --groups* | --help | -h) page=() ;;
+    --quick | --only* | --groups* | --help | -h) report_flags=() ;;
   esac
 done
 
 exec "$target/release/bench" --etcd "$etcd_bin/etcd" --metastore "$server" \
-  --data "${METASTORE_BENCH_DATA:-$cache/bench-data}" "${page[@]}" "$@"
+  --data "${METASTORE_BENCH_DATA:-$cache/bench-data}" "${report_flags[@]}" "$@"

@@ -96,14 +96,14 @@ func main() {
 // expectations.txt that does not exist.
 func selectTests(runner *runner, expected expectations) (tests []*test, problems []string) {
 	suiteFilter, testFilter := must(regexp.Compile(*suitePattern)), must(regexp.Compile(*testPattern))
-	existing, unselected := map[string]bool{}, map[string]bool{}
+	existingTests, unselectedSuites := map[string]bool{}, map[string]bool{}
 	for _, s := range suites {
 		if !suiteFilter.MatchString(s.name) {
-			unselected[s.name] = true
+			unselectedSuites[s.name] = true
 			continue
 		}
 		for _, t := range runner.build(s) {
-			existing[t.id()] = true
+			existingTests[t.id()] = true
 			if testFilter.MatchString(t.name) {
 				tests = append(tests, t)
 			}
@@ -113,7 +113,7 @@ func selectTests(runner *runner, expected expectations) (tests []*test, problems
 		log.Fatal("no test matches")
 	}
 	for _, id := range expected.ids {
-		if parts := strings.Split(id, "/"); !unselected[parts[0]] && !existing[parts[0]+"/"+parts[1]] {
+		if parts := strings.Split(id, "/"); !unselectedSuites[parts[0]] && !existingTests[parts[0]+"/"+parts[1]] {
 			problems = append(problems, id+": listed, but does not exist")
 		}
 	}

@@ -104,8 +104,8 @@ func (r *runner) run(ctx context.Context, t *test) {
 	logFile := must(os.Create(scratch + ".log"))
 	defer logFile.Close()
 	// TMPDIR is outside the scratch directory to keep it short: a Unix socket path is limited to 107 bytes.
-	temporary := must(os.MkdirTemp("", ""))
-	defer os.RemoveAll(temporary)
+	tempDir := must(os.MkdirTemp("", ""))
+	defer os.RemoveAll(tempDir)
 
 	arguments := slices.Concat(r.isolationCommand, []string{
 		r.binary(t.suite), "-test.run=^" + t.name + "$", "-test.v=test2json", "-test.parallel=4", fmt.Sprint("-test.timeout=", *timeout),
@@ -121,7 +121,7 @@ func (r *runner) run(ctx context.Context, t *test) {
 	command := exec.CommandContext(ctx, arguments[0], arguments[1:]...)
 	command.Dir, command.Stdout, command.Stderr = directory, logFile, logFile
 	// Inherit few variables, since ETCD_NAME or http_proxy, for example, would affect the tests.
-	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + temporary, "CONFORMANCE_SERVER=" + r.bin + "/etcd"}
+	command.Env = []string{"PATH=" + os.Getenv("PATH"), "TMPDIR=" + tempDir, "CONFORMANCE_SERVER=" + r.bin + "/etcd"}
 	if debug := os.Getenv("EXPECT_DEBUG"); debug != "" {
 		command.Env = append(command.Env, "EXPECT_DEBUG="+debug)
 	}

@@ -96,15 +96,15 @@ func authentication(ctx context.Context, c *check) {
 		c.ok("put after root's password change invalidated its token", err)
 	}
 
-	granted, err := alice.Grant(ctx, 60)
+	lease, err := alice.Grant(ctx, 60)
 	c.ok("grant as alice", err)
-	_, err = root.Put(ctx, c.prefix+"x", "1", clientv3.WithLease(granted.ID))
+	_, err = root.Put(ctx, c.prefix+"x", "1", clientv3.WithLease(lease.ID))
 	c.ok("put with a lease", err)
-	_, err = alice.KeepAliveOnce(ctx, granted.ID)
+	_, err = alice.KeepAliveOnce(ctx, lease.ID)
 	c.fails("keep alive as alice", err, rpctypes.ErrPermissionDenied)
-	_, err = alice.Revoke(ctx, granted.ID)
+	_, err = alice.Revoke(ctx, lease.ID)
 	c.fails("revoke as alice", err, rpctypes.ErrPermissionDenied)
-	_, err = root.KeepAliveOnce(ctx, granted.ID)
+	_, err = root.KeepAliveOnce(ctx, lease.ID)
 	c.ok("keep alive as root", err)
 
 	// Disabling and re-enabling auth drops all tokens, but clients keep working.
@@ -166,11 +166,11 @@ func tokenExpiry(ctx context.Context, c *check) {
 
 	watchChan := root.Watch(ctx, c.prefix+"a", clientv3.WithCreatedNotify())
 	c.equal("watch is created", (<-watchChan).Created, true)
-	granted, err := root.Grant(ctx, 6)
+	lease, err := root.Grant(ctx, 6)
 	c.ok("grant", err)
-	renewals, err := root.KeepAlive(ctx, granted.ID)
+	renewals, err := root.KeepAlive(ctx, lease.ID)
 	c.ok("keep alive", err)
-	_, err = root.Put(ctx, c.prefix+"leased", "1", clientv3.WithLease(granted.ID))
+	_, err = root.Put(ctx, c.prefix+"leased", "1", clientv3.WithLease(lease.ID))
 	c.ok("put with a lease", err)
 	go func() {
 		for range renewals {
@@ -198,9 +198,9 @@ func tokenExpiry(ctx context.Context, c *check) {
 	// A client with only a token cannot reauthenticate, so it sees the error.
 	config := c.config
 	config.Token = "abcdefghijklmnop.1"
-	other, err := clientv3.New(config)
+	tokenClient, err := clientv3.New(config)
 	c.ok("client with a token", err)
-	defer other.Close()
-	_, err = other.Get(ctx, c.prefix+"a")
+	defer tokenClient.Close()
+	_, err = tokenClient.Get(ctx, c.prefix+"a")
 	c.fails("get with an unknown token", err, rpctypes.ErrInvalidAuthToken)
 }

@@ -42,27 +42,27 @@ func session(ctx context.Context, c *check) {
 
 func mutex(ctx context.Context, c *check) {
 	const rounds = 10
-	var lock sync.Mutex
+	var countersLock sync.Mutex
 	holders, acquisitions := 0, 0
 	runWorkers(c, func(_ int, session *concurrency.Session) {
 		mutex := concurrency.NewMutex(session, c.prefix+"lock")
 		for range rounds {
 			must("lock", mutex.Lock(ctx))
-			lock.Lock()
+			countersLock.Lock()
 			holders++
 			acquisitions++
 			if holders != 1 {
 				fail("%d workers hold the lock", holders)
 			}
-			lock.Unlock()
+			countersLock.Unlock()
 			// The OpGet makes the transaction linearizable. Without it, etcd would use local state, which may be stale.
-			owned, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
-			if err != nil || !owned.Succeeded {
+			ownerCheck, err := c.client.Txn(ctx).If(mutex.IsOwner()).Then(clientv3.OpGet(mutex.Key())).Commit()
+			if err != nil || !ownerCheck.Succeeded {
 				fail("Lock succeeded, but the IsOwner transaction failed: %v", err)
 			}
-			lock.Lock()
+			countersLock.Lock()
 			holders--
-			lock.Unlock()
+			countersLock.Unlock()
 			must("unlock", mutex.Unlock(ctx))
 		}
 	})
@@ -84,9 +84,9 @@ func election(ctx context.Context, c *check) {
 	c.fails("no leader yet", err, concurrency.ErrElectionNoLeader)
 	observeCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	observed := observer.Observe(observeCtx)
+	observations := observer.Observe(observeCtx)
 
-	won := make(chan int)
+	electedWorkers := make(chan int)
 	resign := make(chan struct{})
 	var group sync.WaitGroup
 	for worker := range workers {
@@ -95,7 +95,7 @@ func election(ctx context.Context, c *check) {
 			defer session.Close()
 			candidate := concurrency.NewElection(session, c.prefix+"election")
 			must("campaign", candidate.Campaign(ctx, fmt.Sprint(worker)))
-			won <- worker
+			electedWorkers <- worker
 			<-resign
 			must("proclaim", candidate.Proclaim(ctx, fmt.Sprint(worker, " leaves")))
 			must("resign", candidate.Resign(ctx))
@@ -103,7 +103,7 @@ func election(ctx context.Context, c *check) {
 	}
 	winners := map[int]bool{}
 	for range workers {
-		worker := <-won
+		worker := <-electedWorkers
 		winners[worker] = true
 		leader, err := observer.Leader(ctx)
 		c.ok("leader", err)
@@ -112,7 +112,7 @@ func election(ctx context.Context, c *check) {
 	}
 	group.Wait()
 	c.equal("winners", len(winners), workers)
-	observation := <-observed
+	observation := <-observations
 	c.equal("the observer saw a leader", len(observation.Kvs), 1)
 }
 

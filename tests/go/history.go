@@ -40,18 +40,18 @@ const (
 
 // operation is a request and its response. A missing revision means that the response was lost.
 type operation struct {
-	Type      string `json:"type"`
-	Client    int    `json:"client"`
-	Call      int64  `json:"call"`
-	End       int64  `json:"end"`
-	Key       string `json:"key"`
-	Action    string `json:"action"`
-	Value     uint64 `json:"value,omitempty"`
-	Expected  int64  `json:"expected,omitempty"`
-	Succeeded bool   `json:"succeeded,omitempty"`
-	Revision  int64  `json:"revision,omitempty"`
-	// Seen and SeenRevision are what a get returned.
-	Seen         uint64 `json:"seen,omitempty"`
+	Type             string `json:"type"`
+	Client           int    `json:"client"`
+	Call             int64  `json:"call"`
+	End              int64  `json:"end"`
+	Key              string `json:"key"`
+	Action           string `json:"action"`
+	Value            uint64 `json:"value,omitempty"`
+	ExpectedRevision int64  `json:"expected,omitempty"`
+	Succeeded        bool   `json:"succeeded,omitempty"`
+	Revision         int64  `json:"revision,omitempty"`
+	// SeenValue and SeenRevision are what a get returned.
+	SeenValue    uint64 `json:"seen,omitempty"`
 	SeenRevision int64  `json:"seenRevision,omitempty"`
 	Error        string `json:"error,omitempty"`
 }
@@ -116,15 +116,15 @@ func history(ctx context.Context, c *check) {
 		defer clients[i].Close()
 	}
 	c.client = clients[0]
-	first := firstRevision(ctx, c)
+	startRevision := firstRevision(ctx, c)
 	fmt.Println("READY")
 	// The revision after the last recorded event.
-	var next atomic.Int64
-	next.Store(first)
+	var nextRevision atomic.Int64
+	nextRevision.Store(startRevision)
 	watchCtx, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	eventCount := make(chan int, 1)
-	go func() { eventCount <- recordEvents(watchCtx, c, output, &next) }()
+	go func() { eventCount <- recordEvents(watchCtx, c, output, &nextRevision) }()
 	go func() {
 		for {
 			output.flush()
@@ -146,15 +146,15 @@ func history(ctx context.Context, c *check) {
 	workers.Wait()
 	endCtx, cancelEnd := context.WithTimeout(ctx, historyEndTimeout)
 	defer cancelEnd()
-	last := lastWrite(endCtx, c, output, clk, &valueCounter)
-	for next.Load() <= last {
+	lastRevision := lastWrite(endCtx, c, output, clk, &valueCounter)
+	for nextRevision.Load() <= lastRevision {
 		if endCtx.Err() != nil {
-			fail("the watch did not reach the last write, revision %d", last)
+			fail("the watch did not reach the last write, revision %d", lastRevision)
 		}
 		time.Sleep(historyInterval)
 	}
 	stopWatching()
-	c.count += <-eventCount
+	c.assertions += <-eventCount
 	output.writeLine(map[string]any{"type": "end"})
 	output.flush()
 	c.ok("close", file.Close())
@@ -176,13 +176,13 @@ func firstRevision(ctx context.Context, c *check) int64 {
 }
 
 // recordEvents watches all keys from a revision, and returns the number of events.
-func recordEvents(ctx context.Context, c *check, output *recorder, next *atomic.Int64) int {
+func recordEvents(ctx context.Context, c *check, output *recorder, nextRevision *atomic.Int64) int {
 	count := 0
 	for {
-		channel := c.client.Watch(clientv3.WithRequireLeader(ctx), c.prefix, clientv3.WithPrefix(), clientv3.WithRev(next.Load()))
+		channel := c.client.Watch(clientv3.WithRequireLeader(ctx), c.prefix, clientv3.WithPrefix(), clientv3.WithRev(nextRevision.Load()))
 		for response := range channel {
 			if response.CompactRevision != 0 {
-				fail("the watch from %d was cancelled: %v", next.Load(), response.Err())
+				fail("the watch from %d was cancelled: %v", nextRevision.Load(), response.Err())
 			}
 			for _, event := range response.Events {
 				value, _ := strconv.ParseUint(string(event.Kv.Value), 10, 64)
@@ -190,7 +190,7 @@ func recordEvents(ctx context.Context, c *check, output *recorder, next *atomic.
 					Type: "event", Revision: event.Kv.ModRevision, Key: string(event.Kv.Key), Value: value,
 					Created: event.IsCreate(), Deleted: event.Type == clientv3.EventTypeDelete,
 				})
-				next.Store(event.Kv.ModRevision + 1)
+				nextRevision.Store(event.Kv.ModRevision + 1)
 				count++
 			}
 		}
@@ -254,10 +254,10 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 			o.Revision = resp.Header.Revision
 		}
 	case choice < 65:
-		o.Action, o.Value, o.Expected = "swap", w.valueCounter.Add(1), w.lastModRevision[key]
+		o.Action, o.Value, o.ExpectedRevision = "swap", w.valueCounter.Add(1), w.lastModRevision[key]
 		var resp *clientv3.TxnResponse
 		resp, err = w.client.Txn(callCtx).
-			If(clientv3.Compare(clientv3.ModRevision(key), "=", o.Expected)).
+			If(clientv3.Compare(clientv3.ModRevision(key), "=", o.ExpectedRevision)).
 			Then(clientv3.OpPut(key, strconv.FormatUint(o.Value, 10))).Commit()
 		if err == nil {
 			o.Revision, o.Succeeded = resp.Header.Revision, resp.Succeeded
@@ -275,7 +275,7 @@ func (w *worker) runRandomOperation(ctx context.Context) operation {
 			o.Revision = resp.Header.Revision
 			w.lastModRevision[key] = 0
 			if len(resp.Kvs) == 1 {
-				o.Seen, _ = strconv.ParseUint(string(resp.Kvs[0].Value), 10, 64)
+				o.SeenValue, _ = strconv.ParseUint(string(resp.Kvs[0].Value), 10, 64)
 				o.SeenRevision = resp.Kvs[0].ModRevision
 				w.lastModRevision[key] = o.SeenRevision
 			}

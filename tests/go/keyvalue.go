@@ -12,21 +12,21 @@ func keyValue(ctx context.Context, c *check) {
 	key := c.prefix + "a"
 	put, err := c.client.Put(ctx, key, "1")
 	c.ok("put", err)
-	first := put.Header.Revision
+	firstPutRevision := put.Header.Revision
 	put, err = c.client.Put(ctx, key, "2", clientv3.WithPrevKV())
 	c.ok("put", err)
 	c.equal("previous value", string(put.PrevKv.Value), "1")
-	c.equal("revision", put.Header.Revision, first+1)
+	c.equal("revision", put.Header.Revision, firstPutRevision+1)
 
 	got, err := c.client.Get(ctx, key)
 	c.ok("get", err)
 	c.equal("count", got.Count, 1)
 	c.equal("version", got.Kvs[0].Version, 2)
-	c.equal("create revision", got.Kvs[0].CreateRevision, first)
-	got, err = c.client.Get(ctx, key, clientv3.WithRev(first))
+	c.equal("create revision", got.Kvs[0].CreateRevision, firstPutRevision)
+	got, err = c.client.Get(ctx, key, clientv3.WithRev(firstPutRevision))
 	c.ok("historical get", err)
 	c.equal("past value", string(got.Kvs[0].Value), "1")
-	c.equal("header of a historical get", got.Header.Revision, first+1)
+	c.equal("header of a historical get", got.Header.Revision, firstPutRevision+1)
 
 	for i := range 25 {
 		_, err = c.client.Put(ctx, fmt.Sprintf("%slist/%02d", c.prefix, i), fmt.Sprint(25-i))
@@ -64,9 +64,9 @@ func keyValue(ctx context.Context, c *check) {
 	c.fails("empty key", err, rpctypes.ErrEmptyKey)
 	_, err = c.client.Get(ctx, key, clientv3.WithRev(1<<40))
 	c.fails("future revision", err, rpctypes.ErrFutureRev)
-	_, err = c.client.Compact(ctx, first+1, clientv3.WithCompactPhysical())
+	_, err = c.client.Compact(ctx, firstPutRevision+1, clientv3.WithCompactPhysical())
 	c.ok("compact", err)
-	_, err = c.client.Get(ctx, key, clientv3.WithRev(first))
+	_, err = c.client.Get(ctx, key, clientv3.WithRev(firstPutRevision))
 	c.fails("compacted revision", err, rpctypes.ErrCompacted)
 }
 

@@ -10,34 +10,34 @@ import (
 )
 
 func leases(ctx context.Context, c *check) {
-	granted, err := c.client.Grant(ctx, 60)
+	lease, err := c.client.Grant(ctx, 60)
 	c.ok("grant", err)
-	c.equal("TTL", granted.TTL, 60)
+	c.equal("TTL", lease.TTL, 60)
 	key := c.prefix + "a"
-	_, err = c.client.Put(ctx, key, "1", clientv3.WithLease(granted.ID))
+	_, err = c.client.Put(ctx, key, "1", clientv3.WithLease(lease.ID))
 	c.ok("put", err)
-	remaining, err := c.client.TimeToLive(ctx, granted.ID, clientv3.WithAttachedKeys())
+	ttlResponse, err := c.client.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
 	c.ok("time to live", err)
-	c.equal("attached keys", len(remaining.Keys), 1)
-	renewal, err := c.client.KeepAliveOnce(ctx, granted.ID)
+	c.equal("attached keys", len(ttlResponse.Keys), 1)
+	renewal, err := c.client.KeepAliveOnce(ctx, lease.ID)
 	c.ok("keep alive once", err)
 	c.equal("TTL after keep-alive", renewal.TTL, 60)
 	list, err := c.client.Leases(ctx)
 	c.ok("list", err)
 	c.equal("listed", len(list.Leases) > 0, true)
-	_, err = c.client.Revoke(ctx, granted.ID)
+	_, err = c.client.Revoke(ctx, lease.ID)
 	c.ok("revoke", err)
 	got, err := c.client.Get(ctx, key)
 	c.ok("get", err)
 	c.equal("keys after revoke", got.Count, 0)
 
-	_, err = c.client.Revoke(ctx, granted.ID)
+	_, err = c.client.Revoke(ctx, lease.ID)
 	c.fails("revoke twice", err, rpctypes.ErrLeaseNotFound)
-	_, err = c.client.KeepAliveOnce(ctx, granted.ID)
+	_, err = c.client.KeepAliveOnce(ctx, lease.ID)
 	c.fails("keep a revoked lease alive", err, rpctypes.ErrLeaseNotFound)
-	remaining, err = c.client.TimeToLive(ctx, granted.ID)
+	ttlResponse, err = c.client.TimeToLive(ctx, lease.ID)
 	c.ok("time to live of a revoked lease", err)
-	c.equal("TTL of a revoked lease", remaining.TTL, -1)
+	c.equal("TTL of a revoked lease", ttlResponse.TTL, -1)
 
 	// A lease that is not renewed expires, and its keys are deleted in one revision.
 	shortLease, err := c.client.Grant(ctx, 5)
@@ -61,13 +61,13 @@ func keepAlive(ctx context.Context, c *check) {
 	var channels []<-chan *clientv3.LeaseKeepAliveResponse
 	var ids []clientv3.LeaseID
 	for i := range leaseCount {
-		granted, err := c.client.Grant(ctx, 10)
+		lease, err := c.client.Grant(ctx, 10)
 		c.ok("grant", err)
-		_, err = c.client.Put(ctx, fmt.Sprintf("%s%d", c.prefix, i), "", clientv3.WithLease(granted.ID))
+		_, err = c.client.Put(ctx, fmt.Sprintf("%s%d", c.prefix, i), "", clientv3.WithLease(lease.ID))
 		c.ok("put", err)
-		channel, err := c.client.KeepAlive(ctx, granted.ID)
+		channel, err := c.client.KeepAlive(ctx, lease.ID)
 		c.ok("keep alive", err)
-		channels, ids = append(channels, channel), append(ids, granted.ID)
+		channels, ids = append(channels, channel), append(ids, lease.ID)
 	}
 	fmt.Println("READY")
 	deadline := time.After(c.duration)

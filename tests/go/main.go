@@ -28,17 +28,17 @@ const commandTimeout = 60 * time.Second
 
 // check holds a command's client and settings, and counts its assertions.
 type check struct {
-	client   *clientv3.Client
-	config   clientv3.Config
-	prefix   string
-	duration time.Duration
-	output   string
-	count    int
+	client     *clientv3.Client
+	config     clientv3.Config
+	prefix     string
+	duration   time.Duration
+	output     string
+	assertions int
 }
 
 // equal fails the command unless both values print the same.
 func (c *check) equal(what string, got, wanted any) {
-	c.count++
+	c.assertions++
 	if fmt.Sprint(got) != fmt.Sprint(wanted) {
 		fail("%s: got %v, wanted %v", what, got, wanted)
 	}
@@ -46,7 +46,7 @@ func (c *check) equal(what string, got, wanted any) {
 
 // ok fails the command if err is not nil.
 func (c *check) ok(what string, err error) {
-	c.count++
+	c.assertions++
 	must(what, err)
 }
 
@@ -59,7 +59,7 @@ func must(what string, err error) {
 
 // fails asserts that err is the expected error.
 func (c *check) fails(what string, err, wanted error) {
-	c.count++
+	c.assertions++
 	if err == nil || err.Error() != wanted.Error() {
 		fail("%s: got error %v, wanted %v", what, err, wanted)
 	}
@@ -115,7 +115,7 @@ func main() {
 	certificate := flag.String("cert", "", "client certificate")
 	key := flag.String("key", "", "key of the client certificate")
 	user := flag.String("user", "", "name to log in with")
-	password := flag.String("password", "", "file with the password of -user")
+	passwordFile := flag.String("password", "", "file with the password of -user")
 	duration := flag.Duration("duration", 5*time.Second, "how long watch, keepalive, relogin and history run")
 	output := flag.String("output", "", "output file of the history command")
 	flag.Parse()
@@ -132,7 +132,7 @@ func main() {
 		Logger:      zap.NewNop(),
 	}
 	if *user != "" {
-		secret, err := os.ReadFile(*password)
+		secret, err := os.ReadFile(*passwordFile)
 		must("cannot read -password", err)
 		config.Username, config.Password = *user, string(secret)
 	}
@@ -147,7 +147,7 @@ func main() {
 	command(ctx, state)
 	line, _ := json.Marshal(map[string]any{
 		"command": name,
-		"checks":  state.count,
+		"checks":  state.assertions,
 		"seconds": time.Since(start).Seconds(),
 	})
 	fmt.Println(string(line))

@@ -58,11 +58,11 @@ func naming(ctx context.Context, c *check) {
 	c.ok("grant", err)
 	c.ok("add", manager.AddEndpoint(ctx, name+"/second", endpoints.Endpoint{Addr: second}, clientv3.WithLease(lease.ID)))
 	waitUntil(ctx, c, "the second service responds too", func() bool { return responder() == second })
-	listed, err := manager.List(ctx)
+	endpointList, err := manager.List(ctx)
 	c.ok("list", err)
-	c.equal("listed", len(listed), 2)
-	c.equal("address", listed[name+"/first"].Addr, first)
-	c.equal("metadata", listed[name+"/first"].Metadata, "one")
+	c.equal("listed", len(endpointList), 2)
+	c.equal("address", endpointList[name+"/first"].Addr, first)
+	c.equal("metadata", endpointList[name+"/first"].Metadata, "one")
 
 	c.ok("delete", manager.DeleteEndpoint(ctx, name+"/first"))
 	waitUntil(ctx, c, "only the second service is left", func() bool {
@@ -82,7 +82,7 @@ func naming(ctx context.Context, c *check) {
 }
 
 func waitUntil(ctx context.Context, c *check, what string, condition func() bool) {
-	c.count++
+	c.assertions++
 	for !condition() {
 		select {
 		case <-ctx.Done():

@@ -92,12 +92,12 @@ func queues(c *check) {
 	group.Wait()
 	c.equal("distinct items dequeued", len(dequeued), workers*5)
 
-	priorities := recipe.NewPriorityQueue(c.client, c.prefix+"priorities")
+	priorityQueue := recipe.NewPriorityQueue(c.client, c.prefix+"priorities")
 	for _, priority := range []uint16{3, 1, 2, 1} {
-		c.ok("enqueue", priorities.Enqueue(fmt.Sprint(priority), priority))
+		c.ok("enqueue", priorityQueue.Enqueue(fmt.Sprint(priority), priority))
 	}
 	for _, priority := range []uint16{1, 1, 2, 3} {
-		value, err := priorities.Dequeue()
+		value, err := priorityQueue.Dequeue()
 		c.ok("dequeue", err)
 		c.equal("smallest first", value, priority)
 	}
@@ -126,17 +126,17 @@ func barriers(c *check) {
 
 	var enterCalls, leaveCalls atomic.Int32
 	runWorkers(c, func(_ int, session *concurrency.Session) {
-		double := recipe.NewDoubleBarrier(session, c.prefix+"double", workers)
+		doubleBarrier := recipe.NewDoubleBarrier(session, c.prefix+"double", workers)
 		enterCalls.Add(1)
-		must("enter", double.Enter())
+		must("enter", doubleBarrier.Enter())
 		if enterCalls.Load() != workers {
 			fail("entered before all workers arrived")
 		}
 		leaveCalls.Add(1)
-		must("leave", double.Leave())
+		must("leave", doubleBarrier.Leave())
 		if leaveCalls.Load() != workers {
 			fail("left before all workers called Leave")
 		}
 	})
-	c.count += 2
+	c.assertions += 2
 }

@@ -12,23 +12,23 @@ import (
 // watchWithResume writes and watches while the caller restarts members. The client resumes a broken watch
 // automatically, and must deliver every event exactly once, in order.
 func watchWithResume(ctx context.Context, c *check) {
-	first, err := c.client.Put(ctx, c.prefix+"start", "")
+	firstPut, err := c.client.Put(ctx, c.prefix+"start", "")
 	c.ok("put", err)
 	watchCtx, stop := context.WithCancel(ctx)
 	defer stop()
 	channel := c.client.Watch(clientv3.WithRequireLeader(watchCtx), c.prefix, clientv3.WithPrefix(),
-		clientv3.WithRev(first.Header.Revision), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
+		clientv3.WithRev(firstPut.Header.Revision), clientv3.WithPrevKV(), clientv3.WithCreatedNotify())
 	created := <-channel
 	c.equal("created", created.Created, true)
 
 	var events []*clientv3.Event
 	var lock sync.Mutex
-	failed := make(chan error, 1)
+	watchErr := make(chan error, 1)
 	go func() {
 		for {
 			for response := range channel {
 				if response.CompactRevision != 0 {
-					failed <- fmt.Errorf("cancelled: %w", response.Err())
+					watchErr <- fmt.Errorf("cancelled: %w", response.Err())
 					return
 				}
 				lock.Lock()
@@ -39,7 +39,7 @@ func watchWithResume(ctx context.Context, c *check) {
 				return
 			}
 			// With WithRequireLeader, the channel closes when there is no leader. Resume after the last event.
-			next := first.Header.Revision
+			next := firstPut.Header.Revision
 			lock.Lock()
 			if len(events) > 0 {
 				next = events[len(events)-1].Kv.ModRevision + 1
@@ -64,9 +64,9 @@ func watchWithResume(ctx context.Context, c *check) {
 	}
 	c.equal("some writes were acknowledged", len(acknowledged) > 0, true)
 
-	var last *clientv3.PutResponse
+	var lastPut *clientv3.PutResponse
 	for {
-		if last, err = c.client.Put(ctx, c.prefix+"end", ""); err == nil {
+		if lastPut, err = c.client.Put(ctx, c.prefix+"end", ""); err == nil {
 			break
 		}
 		if ctx.Err() != nil {
@@ -75,16 +75,16 @@ func watchWithResume(ctx context.Context, c *check) {
 	}
 	for {
 		lock.Lock()
-		done := len(events) > 0 && events[len(events)-1].Kv.ModRevision >= last.Header.Revision
+		done := len(events) > 0 && events[len(events)-1].Kv.ModRevision >= lastPut.Header.Revision
 		lock.Unlock()
 		if done {
 			break
 		}
 		select {
-		case err := <-failed:
+		case err := <-watchErr:
 			fail("watch: %v", err)
 		case <-ctx.Done():
-			fail("the watch did not reach revision %d", last.Header.Revision)
+			fail("the watch did not reach revision %d", lastPut.Header.Revision)
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
@@ -92,19 +92,19 @@ func watchWithResume(ctx context.Context, c *check) {
 
 	lock.Lock()
 	defer lock.Unlock()
-	previous := first.Header.Revision - 1
+	previousRevision := firstPut.Header.Revision - 1
 	values := map[string]string{}
 	for _, event := range events {
-		c.equal("revisions without gap", event.Kv.ModRevision, previous+1)
-		previous = event.Kv.ModRevision
+		c.equal("revisions without gap", event.Kv.ModRevision, previousRevision+1)
+		previousRevision = event.Kv.ModRevision
 		if value, ok := acknowledged[event.Kv.ModRevision]; ok {
 			c.equal("value of an acknowledged write", string(event.Kv.Value), value)
 			delete(acknowledged, event.Kv.ModRevision)
 		}
-		before, existed := values[string(event.Kv.Key)]
+		previousValue, existed := values[string(event.Kv.Key)]
 		c.equal("is create", event.IsCreate(), !existed)
 		if existed {
-			c.equal("previous value", string(event.PrevKv.Value), before)
+			c.equal("previous value", string(event.PrevKv.Value), previousValue)
 		}
 		values[string(event.Kv.Key)] = string(event.Kv.Value)
 	}

@@ -45,10 +45,10 @@ func wire(ctx context.Context, c *check) {
 	c.equal("health", healthResponse.Status, healthpb.HealthCheckResponse_SERVING)
 	_, err = health.Check(ctx, &healthpb.HealthCheckRequest{Service: "etcdserverpb.KV"})
 	c.equal("health of a service", err, "rpc error: code = NotFound desc = unknown service")
-	listed, err := health.List(ctx, &healthpb.HealthListRequest{})
+	healthList, err := health.List(ctx, &healthpb.HealthListRequest{})
 	c.ok("health list", err)
-	c.equal("listed services", len(listed.Statuses), 1)
-	c.equal("listed health", listed.Statuses[""].GetStatus(), healthpb.HealthCheckResponse_SERVING)
+	c.equal("listed services", len(healthList.Statuses), 1)
+	c.equal("listed health", healthList.Statuses[""].GetStatus(), healthpb.HealthCheckResponse_SERVING)
 	for service, status := range map[string]healthpb.HealthCheckResponse_ServingStatus{
 		"":                healthpb.HealthCheckResponse_SERVING,
 		"etcdserverpb.KV": healthpb.HealthCheckResponse_SERVICE_UNKNOWN,

@@ -38,9 +38,9 @@ api=https://127.0.0.1:23811
 processes=()
 
 finish() {
-    local status=$? pid
-    for pid in "$work"/*.pid; do
-        [ -f "$pid" ] && processes+=("$(cat "$pid")")
+    local status=$? pid_file
+    for pid_file in "$work"/*.pid; do
+        [ -f "$pid_file" ] && processes+=("$(cat "$pid_file")")
     done
     # Use SIGKILL: the data is discarded anyway, and a graceful API server shutdown takes a minute.
     kill -KILL "${processes[@]}" 2>/dev/null || true
@@ -199,8 +199,8 @@ metadata: {name: fake-node}
 NODE
 apply "$work/node.yaml"
 # The node status that a kubelet would report.
-ready='{"status":{"allocatable":{"cpu":"8","memory":"8Gi","pods":"100"},"capacity":{"cpu":"8","memory":"8Gi","pods":"100"},"conditions":[{"type":"Ready","status":"True","reason":"FakeNode","message":"","lastHeartbeatTime":"2026-01-01T00:00:00Z","lastTransitionTime":"2026-01-01T00:00:00Z"}]}}'
-mark_node_ready() { kubectl patch node fake-node --subresource=status --type=merge -p "$ready"; }
+ready_status='{"status":{"allocatable":{"cpu":"8","memory":"8Gi","pods":"100"},"capacity":{"cpu":"8","memory":"8Gi","pods":"100"},"conditions":[{"type":"Ready","status":"True","reason":"FakeNode","message":"","lastHeartbeatTime":"2026-01-01T00:00:00Z","lastTransitionTime":"2026-01-01T00:00:00Z"}]}}'
+mark_node_ready() { kubectl patch node fake-node --subresource=status --type=merge -p "$ready_status"; }
 eventually "the node is ready" mark_node_ready
 cat >"$work/crd.yaml" <<'CRD'
 apiVersion: apiextensions.k8s.io/v1
@@ -295,7 +295,7 @@ error_counts() { echo "5xx responses: $(server_errors), watch cache initializati
 
 # The workload keeps running while MetaStore mirrors etcd, starts serving etcd's clients, and cuts over.
 cut_over() {
-    local before member
+    local counts_before_cutover member
     round "before"
     say "finished a round on etcd"
     until [ -e "$work/rounds-end" ]; do
@@ -333,8 +333,8 @@ cut_over() {
     # Simulate a lost machine: its connections stay open, but go silent.
     kill -STOP "$(cat "$work/etcd-1.pid")"
     eventually "a round has finished with one etcd machine down" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
-    before=$(error_counts)
-    say "before the cutover: $before"
+    counts_before_cutover=$(error_counts)
+    say "before the cutover: $counts_before_cutover"
     # --accept-direct-writers is needed because the API server wrote directly to etcd until recently.
     try_cutover() { ctl cutover --accept-direct-writers >"$work/cutover"; }
     eventually "the cutover succeeds" try_cutover
@@ -342,7 +342,7 @@ cut_over() {
     for member in 1 2 3; do kill -KILL "$(cat "$work/etcd-$member.pid")"; done
     eventually "a round has finished without etcd" has_finished_rounds $(($(wc -l <"$work/rounds") + 2))
     say "at the end: $(error_counts)"
-    [ "$(error_counts)" = "$before" ]
+    [ "$(error_counts)" = "$counts_before_cutover" ]
     # Stop the background rounds, because the next round uses the same files.
     touch "$work/rounds-end"
     wait "$rounds_pid"

@@ -21,15 +21,15 @@ pub fn run<C: Parser, O, E: Display>(
     {
         arguments[1..=position].rotate_right(1);
     }
-    let line = match C::try_parse_from(arguments) {
-        Ok(line) => line,
+    let command_line = match C::try_parse_from(arguments) {
+        Ok(command_line) => command_line,
         Err(error) => {
             // Nothing can be reported if the output is closed.
             let _ = error.print();
             return if error.use_stderr() { ExitCode::FAILURE } else { ExitCode::SUCCESS };
         }
     };
-    let Some(options) = extract_options(line) else {
+    let Some(options) = extract_options(command_line) else {
         let _ = C::command().print_help();
         return ExitCode::SUCCESS;
     };

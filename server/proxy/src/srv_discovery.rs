@@ -33,10 +33,10 @@ impl SrvDiscovery<'_> {
             return Ok(Vec::new());
         }
         let endpoints = client_endpoints(self.domain, self.name).await?;
-        let joined = endpoints.join(",");
+        let endpoint_list = endpoints.join(",");
         tracing::info!(
             "srv-server" = self.domain,
-            endpoints = joined,
+            endpoints = endpoint_list,
             "discovered cluster from SRV"
         );
         if self.accepts_insecure {
@@ -44,32 +44,32 @@ impl SrvDiscovery<'_> {
         }
         tracing::info!(
             "srv-server" = self.domain,
-            endpoints = joined,
+            endpoints = endpoint_list,
             "validating discovered SRV endpoints"
         );
-        let mut secure = Vec::new();
+        let mut valid_endpoints = Vec::new();
         let mut errors = Vec::new();
         for endpoint in endpoints {
             match self.validate(&endpoint).await {
-                Ok(()) => secure.push(endpoint),
+                Ok(()) => valid_endpoints.push(endpoint),
                 Err(error) => errors.push(error.to_string()),
             }
         }
         if errors.is_empty() {
             tracing::info!(
                 "srv-server" = self.domain,
-                endpoints = secure.join(","),
+                endpoints = valid_endpoints.join(","),
                 "using validated discovered SRV endpoints"
             );
         } else {
             tracing::warn!(
                 "srv-server" = self.domain,
-                endpoints = secure.join(","),
+                endpoints = valid_endpoints.join(","),
                 error = errors.join(","),
                 "failed to validate discovered endpoints"
             );
         }
-        Ok(secure)
+        Ok(valid_endpoints)
     }
 
     async fn validate(&self, endpoint: &str) -> anyhow::Result<()> {

@@ -76,7 +76,7 @@ fn parse_delay(text: &str) -> anyhow::Result<Duration> {
 /// Runs the subcommand. The first argument is the subcommand's name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let extract_options =
-        |line: CommandLine| line.command.map(|GatewayCommand::Start(options)| options);
+        |arguments: CommandLine| arguments.command.map(|GatewayCommand::Start(options)| options);
     command_line::run(arguments, extract_options, start)
 }
 
@@ -99,17 +99,17 @@ async fn serve(options: Options) -> io::Result<()> {
     let endpoints = if discovered.is_empty() { &options.endpoints } else { &discovered };
     let endpoints: Vec<_> =
         endpoints.iter().map(|endpoint| without_scheme(endpoint).to_owned()).collect();
-    let listen = resolve(&options.listen_addr, "listen address").await?;
+    let listen_addresses = resolve(&options.listen_addr, "listen address").await?;
     for endpoint in &endpoints {
         let addresses = resolve(endpoint, "endpoint").await?;
-        if addresses.iter().any(|address| listen.contains(address)) {
+        if addresses.iter().any(|address| listen_addresses.contains(address)) {
             return Err(io::Error::other(format!(
                 "endpoint {endpoint} should not resolve to the gateway listen addr ({})",
                 options.listen_addr
             )));
         }
     }
-    let listener = TcpListener::bind(&listen[..]).await?;
+    let listener = TcpListener::bind(&listen_addresses[..]).await?;
     tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
     init_daemon::notify_ready();
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));

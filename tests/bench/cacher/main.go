@@ -58,8 +58,8 @@ func main() {
 	etcdRows, metastoreRows := measure(*etcd), measure(*metastore, strings.Fields(*metastoreFlags)...)
 	fmt.Println("| Median latency | Pause between requests | etcd | MetaStore | Ratio |\n|---|--:|--:|--:|--:|")
 	for i, r := range etcdRows {
-		a, b := r.median.Seconds()*1000, metastoreRows[i].median.Seconds()*1000
-		fmt.Printf("| %s | %d ms | %.2f ms | %.2f ms | %.3f |\n", r.request, r.pause.Milliseconds(), a, b, b/a)
+		etcdMs, metastoreMs := r.median.Seconds()*1000, metastoreRows[i].median.Seconds()*1000
+		fmt.Printf("| %s | %d ms | %.2f ms | %.2f ms | %.3f |\n", r.request, r.pause.Milliseconds(), etcdMs, metastoreMs, metastoreMs/etcdMs)
 	}
 }
 
@@ -73,11 +73,11 @@ func measure(binary string, flags ...string) (rows []row) {
 	defer otherClient.Close()
 
 	// A second API server creates the objects and causes the conflicts.
-	other := newCacherConfig(otherClient).Storage
+	otherStorage := newCacherConfig(otherClient).Storage
 	for i := range objectCount {
 		object := &corev1.ConfigMap{Data: map[string]string{"value": value}}
 		object.Namespace, object.Name = "default", fmt.Sprint(i)
-		check(other.Create(ctx, must(objectKey(object)), object, newObject(), 0))
+		check(otherStorage.Create(ctx, must(objectKey(object)), object, newObject(), 0))
 	}
 	config := newCacherConfig(client)
 	cache := must(cacher.NewCacherFromConfig(config))
@@ -87,8 +87,8 @@ func measure(binary string, flags ...string) (rows []row) {
 		check(ctx.Err())
 		time.Sleep(10 * time.Millisecond)
 	}
-	cached := cacher.NewCacheDelegator(cache, noFallback{config.Storage})
-	defer cached.Stop()
+	cachedStorage := cacher.NewCacheDelegator(cache, noFallback{config.Storage})
+	defer cachedStorage.Stop()
 	stopWrites := startWrites(ctx, otherClient)
 	defer stopWrites()
 
@@ -107,12 +107,12 @@ func measure(binary string, flags ...string) (rows []row) {
 	}
 	sample("consistent get", func(begin func()) {
 		begin()
-		check(cached.Get(ctx, key, storage.GetOptions{}, newObject()))
+		check(cachedStorage.Get(ctx, key, storage.GetOptions{}, newObject()))
 	})
 	sample("consistent list", func(begin func()) {
 		var list corev1.ConfigMapList
 		begin()
-		check(cached.GetList(ctx, prefix, storage.ListOptions{Recursive: true, Predicate: storage.Everything}, &list))
+		check(cachedStorage.GetList(ctx, prefix, storage.ListOptions{Recursive: true, Predicate: storage.Everything}, &list))
 		if len(list.Items) != objectCount {
 			panic("the list is incomplete")
 		}
@@ -122,12 +122,12 @@ func measure(binary string, flags ...string) (rows []row) {
 		attempts := 0
 		update := func(object runtime.Object, meta storage.ResponseMeta) (runtime.Object, *uint64, error) {
 			if attempts++; attempts == 1 {
-				check(other.GuaranteedUpdate(ctx, key, newObject(), false, nil, increment, nil))
+				check(otherStorage.GuaranteedUpdate(ctx, key, newObject(), false, nil, increment, nil))
 				begin()
 			}
 			return increment(object, meta)
 		}
-		check(cached.GuaranteedUpdate(ctx, key, newObject(), false, nil, update, nil))
+		check(cachedStorage.GuaranteedUpdate(ctx, key, newObject(), false, nil, update, nil))
 		if attempts != 2 {
 			panic("expected exactly one conflict")
 		}
@@ -203,10 +203,10 @@ func connect(url string) *kubernetes.Client {
 }
 
 func startServer(binary string, flags []string) (url string, stop func()) {
-	client, peer := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
-	url, peerURL := "http://"+client.Addr().String(), "http://"+peer.Addr().String()
-	client.Close()
-	peer.Close()
+	clientListener, peerListener := must(net.Listen("tcp", "127.0.0.1:0")), must(net.Listen("tcp", "127.0.0.1:0"))
+	url, peerURL := "http://"+clientListener.Addr().String(), "http://"+peerListener.Addr().String()
+	clientListener.Close()
+	peerListener.Close()
 	dir := must(os.MkdirTemp(*dataRoot, "cacher-bench-"))
 	server := exec.Command(binary, append(flags, "--data-dir", dir, "--log-level=error",
 		"--listen-client-urls", url, "--advertise-client-urls", url,
@@ -216,7 +216,7 @@ func startServer(binary string, flags []string) (url string, stop func()) {
 	check(server.Start())
 	// Wait for the listener, because gRPC logs every refused connection.
 	for range 1000 {
-		if connection, err := net.Dial("tcp", client.Addr().String()); err == nil {
+		if connection, err := net.Dial("tcp", clientListener.Addr().String()); err == nil {
 			connection.Close()
 			break
 		}

@@ -32,26 +32,26 @@ const (
 // endurance runs a mixed load with random faults. tests/endurance/run.sh describes its output files.
 type endurance struct {
 	*cluster
-	// direct has a client for each member that connects only to that member.
-	direct map[*member]*clientv3.Client
+	// memberClients has a client for each member that connects only to that member.
+	memberClients map[*member]*clientv3.Client
 	// random is used only to choose faults, so that the same seed gives the same sequence of faults.
-	random  *rand.Rand
-	begin   time.Time
-	latency histogram
-	retries *log.Logger
-	// corruptions holds the expected value of each member's corruption counter, given the faults injected so far.
-	corruptions map[*member]int
+	random   *rand.Rand
+	begin    time.Time
+	latency  histogram
+	retryLog *log.Logger
+	// expectedCorruptions holds the expected value of each member's corruption counter, given the faults injected so far.
+	expectedCorruptions map[*member]int
 }
 
 func runEndurance() {
 	s := server{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, keepFiles: true, separateGIDs: true}
 	withCluster(s, "the endurance test", []string{"--log-level=info"}, func(c *cluster) {
 		e := &endurance{
-			cluster: c, direct: map[*member]*clientv3.Client{}, random: rand.New(rand.NewSource(*enduranceSeed)),
-			retries: log.New(createOutput("retries.log"), "", log.Ltime), corruptions: map[*member]int{},
+			cluster: c, memberClients: map[*member]*clientv3.Client{}, random: rand.New(rand.NewSource(*enduranceSeed)),
+			retryLog: log.New(createOutput("retries.log"), "", log.Ltime), expectedCorruptions: map[*member]int{},
 		}
 		for _, m := range c.members {
-			e.direct[m] = c.connectTo(m)
+			e.memberClients[m] = c.connectTo(m)
 		}
 		c.load(churnPrefix, churnKeys, churnBytes)
 		e.begin = time.Now()
@@ -84,7 +84,7 @@ func (e *endurance) eventually(what string, timeout time.Duration, attempt func(
 	}
 	deadline := time.Now().Add(progressTimeout)
 	for cause := try(); cause != nil; cause = try() {
-		e.retries.Printf("%s: %v", what, cause)
+		e.retryLog.Printf("%s: %v", what, cause)
 		if time.Now().After(deadline) {
 			panic(fmt.Sprintf("%s: no success within %v: %v", what, progressTimeout, cause))
 		}
@@ -167,9 +167,9 @@ func (e *endurance) watchBriefly() {
 
 func (e *endurance) listPages() {
 	e.repeat("paginated lists", 30*time.Second, longTimeout, func(ctx context.Context, _ int) {
-		attempt := &cluster{Client: e.Client, ctx: ctx}
-		revision := attempt.revision()
-		if count := attempt.list(churnPrefix, 500, revision); count != churnKeys {
+		clusterWithTimeout := &cluster{Client: e.Client, ctx: ctx}
+		revision := clusterWithTimeout.revision()
+		if count := clusterWithTimeout.list(churnPrefix, 500, revision); count != churnKeys {
 			e.fail(fmt.Errorf("listed %d keys at revision %d instead of %d", count, revision, churnKeys))
 		}
 	})

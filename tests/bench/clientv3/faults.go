@@ -44,12 +44,12 @@ func (e *endurance) injectFaults() {
 		{"partition a follower", false, func() { e.partition(follower, outage) }},
 		{"leadership transfer", false, func() {
 			e.eventually("leadership transfer", shortTimeout, func(ctx context.Context) {
-				must(e.direct[e.waitHealthy()].MoveLeader(ctx, must(e.Status(ctx, follower.clientURL)).Header.MemberId))
+				must(e.memberClients[e.waitHealthy()].MoveLeader(ctx, must(e.Status(ctx, follower.clientURL)).Header.MemberId))
 			})
 		}},
 	}
-	phases := createOutput("faults.txt")
-	defer phases.Close()
+	faultWindows := createOutput("faults.txt")
+	defer faultWindows.Close()
 	for {
 		for _, i := range e.random.Perm(len(faults)) {
 			fault := faults[i]
@@ -70,7 +70,7 @@ func (e *endurance) injectFaults() {
 			e.waitHealthy()
 			// The phase includes the time that clients take to reconnect.
 			e.sleep(5 * time.Second)
-			must(fmt.Fprintln(phases, start.UnixNano(), time.Now().UnixNano(), fault.name))
+			must(fmt.Fprintln(faultWindows, start.UnixNano(), time.Now().UnixNano(), fault.name))
 		}
 	}
 }
@@ -89,7 +89,7 @@ func (e *endurance) waitHealthy() (leader *member) {
 		leaders := 0
 		for _, m := range e.members {
 			httpGet(ctx, m.clientURL+"/readyz")
-			must(e.direct[m].Put(ctx, "healthy", m.name))
+			must(e.memberClients[m].Put(ctx, "healthy", m.name))
 			if status := must(e.Status(ctx, m.clientURL)); status.Leader == status.Header.MemberId {
 				leader, leaders = m, leaders+1
 			}
@@ -102,7 +102,7 @@ func (e *endurance) waitHealthy() (leader *member) {
 // checkNoNewCorruption fails on corruption that was not injected. Automatic repair would otherwise hide the bug.
 func (e *endurance) checkNoNewCorruption() {
 	for _, m := range e.members {
-		expect("corruptions detected by "+m.name, e.metric(m, corruptionsMetric), e.corruptions[m])
+		expect("corruptions detected by "+m.name, e.metric(m, corruptionsMetric), e.expectedCorruptions[m])
 	}
 }
 
@@ -130,7 +130,7 @@ func (e *endurance) partition(m *member, outage time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(e.ctx, outage)
 	defer cancel()
-	if _, err := e.direct[m].Get(ctx, "none"); err == nil {
+	if _, err := e.memberClients[m].Get(ctx, "none"); err == nil {
 		panic(m.name + " served a linearizable read while it was partitioned")
 	}
 	<-ctx.Done()
@@ -139,11 +139,11 @@ func (e *endurance) partition(m *member, outage time.Duration) {
 
 // replace removes a member, and adds it again as a learner with an empty data directory. Each step is idempotent.
 func (e *endurance) replace(m *member) {
-	client := e.direct[e.others(m)[0]]
+	client := e.memberClients[e.others(m)[0]]
 	find := func(ctx context.Context) (id uint64, isLearner bool) {
-		for _, listed := range must(client.MemberList(ctx)).Members {
-			if slices.Contains(listed.PeerURLs, m.peerURL) {
-				return listed.ID, listed.IsLearner
+		for _, candidate := range must(client.MemberList(ctx)).Members {
+			if slices.Contains(candidate.PeerURLs, m.peerURL) {
+				return candidate.ID, candidate.IsLearner
 			}
 		}
 		return 0, false
@@ -155,7 +155,7 @@ func (e *endurance) replace(m *member) {
 		}
 	})
 	check(os.RemoveAll(e.dataDir(m)))
-	delete(e.corruptions, m)
+	delete(e.expectedCorruptions, m)
 	e.eventually("member add", shortTimeout, func(ctx context.Context) {
 		if id, _ := find(ctx); id == 0 {
 			must(client.MemberAddAsLearner(ctx, []string{m.peerURL}))
@@ -198,7 +198,7 @@ func (e *endurance) corrupt(m *member, pattern string) {
 		must(file.WriteAt([]byte{data[0] ^ 1<<bit}, offset))
 	})
 	log.Printf("flipped bit %d of byte %d in %s", bit, offset, path)
-	e.retries.Print("scrub after the bit flip: ", e.scrub(m))
+	e.retryLog.Print("scrub after the bit flip: ", e.scrub(m))
 	e.eventually("repair", shortTimeout, func(context.Context) {
 		// A file that has become obsolete in the meantime needs no repair.
 		if _, err := os.Stat(path); err == nil && e.metric(m, repairsMetric) == repairs {
@@ -206,6 +206,6 @@ func (e *endurance) corrupt(m *member, pattern string) {
 		}
 	})
 	e.waitHealthy()
-	e.corruptions[m] = e.metric(m, corruptionsMetric)
+	e.expectedCorruptions[m] = e.metric(m, corruptionsMetric)
 	log.Printf("%s is healthy; repairs: %d", m.name, e.metric(m, repairsMetric)-repairs)
 }

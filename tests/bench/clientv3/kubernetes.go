@@ -75,11 +75,11 @@ func (b *buckets) drain() (p99, maximum float64) {
 	if total == 0 {
 		return math.NaN(), math.NaN()
 	}
-	at := func(rank int64) float64 {
+	millisecondsAtRank := func(rank int64) float64 {
 		bucket, _ := slices.BinarySearch(cumulative[:], rank)
 		return math.Exp(float64(bucket)/50) / 1000
 	}
-	return at(total - total/100), at(total)
+	return millisecondsAtRank(total - total/100), millisecondsAtRank(total)
 }
 
 func compareLargeCluster(servers []server) {
@@ -88,7 +88,7 @@ func compareLargeCluster(servers []server) {
 	fmt.Println("| Server | Members | Nodes | p99, max ms | Watch lag p99, max ms | Cores | Memory MiB | Disk MiB | Steal median, max (%) | Result |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|")
 	for _, s := range servers {
 		withCluster(s, "the large cluster", nil, func(c *cluster) {
-			(&largeCluster{cluster: c, clients: c.connections(apiServers)}).run()
+			(&largeCluster{cluster: c, clients: c.connectClients(apiServers)}).run()
 		})
 	}
 }
@@ -266,9 +266,9 @@ func (l *largeCluster) injectDisruptions() {
 	if len(l.members) == 1 {
 		return
 	}
-	find := func(leader bool) (*member, uint64) {
+	find := func(wantLeader bool) (*member, uint64) {
 		for _, m := range l.members {
-			if status := must(l.Status(l.ctx, m.clientURL)); (status.Leader == status.Header.MemberId) == leader {
+			if status := must(l.Status(l.ctx, m.clientURL)); (status.Leader == status.Header.MemberId) == wantLeader {
 				return m, status.Header.MemberId
 			}
 		}
@@ -285,20 +285,20 @@ func (l *largeCluster) injectDisruptions() {
 	retry(l.cluster, func(context.Context) (any, error) { return l.MemberRemove(l.ctx, id) })
 	check(os.RemoveAll(l.dataDir(follower)))
 	// As behind a load balancer, clients reach the new member only when it is ready.
-	all := l.Endpoints()
+	allEndpoints := l.Endpoints()
 	setEndpoints := func(endpoints []string) {
 		for _, client := range append(l.clients, l.Client) {
 			client.SetEndpoints(endpoints...)
 		}
 	}
-	setEndpoints(slices.DeleteFunc(slices.Clone(all), func(url string) bool { return url == follower.clientURL }))
+	setEndpoints(slices.DeleteFunc(slices.Clone(allEndpoints), func(url string) bool { return url == follower.clientURL }))
 	added := retry(l.cluster, func(context.Context) (*clientv3.MemberAddResponse, error) {
 		return l.MemberAddAsLearner(l.ctx, []string{follower.peerURL})
 	})
 	l.start(follower, "existing")
 	retry(l.cluster, func(context.Context) (any, error) { return l.MemberPromote(l.ctx, added.Member.ID) })
 	l.waitReady()
-	setEndpoints(all)
+	setEndpoints(allEndpoints)
 	log.Print("replaced a member")
 }
 
@@ -329,18 +329,18 @@ func (l *largeCluster) printResult(memory, disk, cores, steal []float64) {
 	levelsOff := func(samples []float64) bool {
 		return slices.Max(samples[(intervals-1)*samplesPerInterval:]) <= growthLimit*slices.Max(samples[:4*samplesPerInterval])
 	}
-	var missed []string
-	for name, holds := range map[string]bool{
+	var failedChecks []string
+	for name, passed := range map[string]bool{
 		"latency": p99 < milliseconds(latencyLimit), "watch lag": lag < milliseconds(lagLimit),
 		"memory grows": levelsOff(memory), "disk grows": levelsOff(disk),
 	} {
-		if !holds {
-			missed = append(missed, name)
+		if !passed {
+			failedChecks = append(failedChecks, name)
 		}
 	}
 	result := "pass"
-	if slices.Sort(missed); len(missed) > 0 {
-		result, failed = "fail: "+strings.Join(missed, ", "), true
+	if slices.Sort(failedChecks); len(failedChecks) > 0 {
+		result, failed = "fail: "+strings.Join(failedChecks, ", "), true
 	}
 	fmt.Printf("| %s | %d | %d | %s, %s | %s, %s | %s | %.0f | %.0f | %.0f, %.0f | %s |\n", l.server.name, len(l.members), *nodes,
 		formatNumber(p99), formatNumber(slowest), formatNumber(lag), formatNumber(lagMax), formatNumber(quantile(cores, 0.5)), slices.Max(memory), slices.Max(disk),

@@ -50,7 +50,7 @@ func main() {
 		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap"},
 		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store"},
 	}, func(s server) bool { return s.binary == "" })
-	selected, err := regexp.Compile(*only)
+	namePattern, err := regexp.Compile(*only)
 	switch {
 	case err != nil:
 		log.Fatalf("-only: %v", err)
@@ -67,7 +67,7 @@ func main() {
 	case *samplesDir != "":
 		log.Fatal("-samples requires -nodes")
 	default:
-		compareWorkloads(servers, selected)
+		compareWorkloads(servers, namePattern)
 	}
 	if failed {
 		os.Exit(1)
@@ -76,13 +76,13 @@ func main() {
 
 // compareWorkloads prints a Markdown table. Runs alternate between etcd and MetaStore, so that drift in the machine's
 // speed affects both equally.
-func compareWorkloads(servers []server, selected *regexp.Regexp) {
-	chosen := slices.DeleteFunc(workloads, func(w workload) bool { return !selected.MatchString(w.name) })
-	if len(chosen) == 0 {
+func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
+	selectedWorkloads := slices.DeleteFunc(workloads, func(w workload) bool { return !namePattern.MatchString(w.name) })
+	if len(selectedWorkloads) == 0 {
 		log.Fatal("-only matches no workload")
 	}
 	fmt.Println("| Workload | Measure | Unit | etcd | MetaStore | Ratio |\n|---|---|---|--:|--:|--:|")
-	for _, w := range chosen {
+	for _, w := range selectedWorkloads {
 		var rows []row
 		values := map[row]map[string][]float64{}
 		for range *rounds {

@@ -92,9 +92,9 @@ func (c *cluster) defragment() {
 }
 
 // measureRead measures a prefix read. The parameter want is the expected number of keys.
-func (c *cluster) measureRead(measure string, repeats int, keys string, want int, options ...clientv3.OpOption) {
+func (c *cluster) measureRead(measure string, repeats int, prefix string, want int, options ...clientv3.OpOption) {
 	c.measureCPU(measure, repeats, 1, func(int) {
-		expect(measure, len(must(c.Get(c.ctx, keys, append(options, withPrefix)...)).Kvs), want)
+		expect(measure, len(must(c.Get(c.ctx, prefix, append(options, withPrefix)...)).Kvs), want)
 	})
 }
 
@@ -104,23 +104,23 @@ func (c *cluster) get(key string, options ...clientv3.OpOption) {
 }
 
 // list reads a prefix in pages at one revision, as kube-apiserver does, and returns the number of keys.
-func (c *cluster) list(keys string, pageKeys, revision int64) (count int) {
-	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(keys))
+func (c *cluster) list(prefix string, pageSize, revision int64) (count int) {
+	end := clientv3.WithRange(clientv3.GetPrefixRangeEnd(prefix))
 	for {
-		page := must(c.Get(c.ctx, keys, end, clientv3.WithLimit(pageKeys), clientv3.WithRev(revision)))
+		page := must(c.Get(c.ctx, prefix, end, clientv3.WithLimit(pageSize), clientv3.WithRev(revision)))
 		count += len(page.Kvs)
 		if !page.More {
 			return count
 		}
-		keys = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
+		prefix = string(page.Kvs[len(page.Kvs)-1].Key) + "\x00"
 	}
 }
 
-func (c *cluster) measureDelete(measure, keys string, want int) {
-	c.measureCPU(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, keys, withPrefix)).Deleted), want) })
+func (c *cluster) measureDelete(measure, prefix string, want int) {
+	c.measureCPU(measure, 1, 1, func(int) { expect(measure, int(must(c.Delete(c.ctx, prefix, withPrefix)).Deleted), want) })
 }
 
-func (c *cluster) connections(count int) (clients []*clientv3.Client) {
+func (c *cluster) connectClients(count int) (clients []*clientv3.Client) {
 	for range count {
 		clients = append(clients, c.connect())
 	}
@@ -145,14 +145,14 @@ func receive(watch clientv3.WatchChan, events int) {
 }
 
 func putAndGet(c *cluster, requests int) {
-	clients := c.connections(16)
+	clients := c.connectClients(16)
 	for _, bytes := range []int{256, 4096} {
-		keys := fmt.Sprintf("/%d/", bytes)
+		prefix := fmt.Sprintf("/%d/", bytes)
 		c.measureCPU(fmt.Sprintf("put of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
-			must(clients[i%16].Put(c.ctx, key(keys, i), randomValue(bytes)))
+			must(clients[i%16].Put(c.ctx, key(prefix, i), randomValue(bytes)))
 		})
 		c.measureCPU(fmt.Sprintf("get of %d bytes, 64 clients", bytes), requests, 64, func(i int) {
-			expect("keys", len(must(clients[i%16].Get(c.ctx, key(keys, rand.IntN(requests)))).Kvs), 1)
+			expect("keys", len(must(clients[i%16].Get(c.ctx, key(prefix, rand.IntN(requests)))).Kvs), 1)
 		})
 	}
 }
@@ -160,7 +160,7 @@ func putAndGet(c *cluster, requests int) {
 func requests(c *cluster, requests int) {
 	c.report(row{"memory when empty", "MiB"}, c.memoryBytes()/mebibyte)
 	putAndGet(c, requests)
-	clients := c.connections(16)
+	clients := c.connectClients(16)
 	revisions := make([]int64, 64)
 	c.measureCPU("compare-and-swap, 64 clients", requests, 64, func(i int) {
 		name := key("/swap/", i%64)
@@ -187,7 +187,7 @@ func connectAndList(c *cluster, connections int) {
 }
 
 func fanOut(c *cluster, seconds int) {
-	clients := c.connections(10)
+	clients := c.connectClients(10)
 	for _, load := range []struct{ watchers, rate int }{{100, 100}, {1000, 20}} {
 		name := key("/fan-out/", load.watchers)
 		watches := make([]clientv3.WatchChan, load.watchers)
@@ -257,22 +257,22 @@ func rewrittenKeys(c *cluster, rewrites int) {
 	for range rewrites {
 		c.load("/leases/", keys, 500)
 	}
-	old := clientv3.WithRev(revision)
-	c.measureRead("limit 1 at the old revision", 10, "/leases/", 1, old, limitOne)
-	c.measureRead("list at the old revision", 10, "/leases/", keys, old)
-	c.measureRead("keys only at the old revision", 10, "/leases/", keys, old, clientv3.WithKeysOnly())
+	atOldRevision := clientv3.WithRev(revision)
+	c.measureRead("limit 1 at the old revision", 10, "/leases/", 1, atOldRevision, limitOne)
+	c.measureRead("list at the old revision", 10, "/leases/", keys, atOldRevision)
+	c.measureRead("keys only at the old revision", 10, "/leases/", keys, atOldRevision, clientv3.WithKeysOnly())
 	c.measureCPU("pages of 500 at the old revision", 10, 1, func(int) { expect("keys", c.list("/leases/", 500, revision), keys) })
-	other := c.connect()
-	must(other.Get(c.ctx, "none"))
+	otherClient := c.connect()
+	must(otherClient.Get(c.ctx, "none"))
 	var latencies []float64
 	c.withBackground(0, func() {
-		c.get("/leases/", withPrefix, old, limitOne)
+		c.get("/leases/", withPrefix, atOldRevision, limitOne)
 		c.list("/leases/", 500, revision)
 	}, func() {
 		for range 200 {
 			time.Sleep(2 * time.Millisecond)
 			start := time.Now()
-			must(other.Get(c.ctx, key("/leases/", 0)))
+			must(otherClient.Get(c.ctx, key("/leases/", 0)))
 			latencies = append(latencies, milliseconds(time.Since(start)))
 		}
 	})
@@ -292,18 +292,18 @@ func mixedValueSizes(c *cluster, keys int) {
 
 func pods(c *cluster, keys int) {
 	revision := c.load("/pods/", keys, 4096)
-	pages := func(measure string, pageKeys int64) {
-		c.measureCPU(measure, 2, 1, func(int) { expect("keys", c.list("/pods/", pageKeys, revision), keys) })
+	measurePages := func(measure string, pageSize int64) {
+		c.measureCPU(measure, 2, 1, func(int) { expect("keys", c.list("/pods/", pageSize, revision), keys) })
 	}
-	pages("pages of 10,000", 10_000)
-	pages("pages of 500", 500)
+	measurePages("pages of 10,000", 10_000)
+	measurePages("pages of 500", 500)
 	c.measureRead("filter that finds nothing", 2, "/pods/", 0, clientv3.WithMinModRev(revision+1))
 	c.measureRead("newest 10, sorted by revision", 2, "/pods/", min(keys, 10), clientv3.WithLimit(10), clientv3.WithSort(clientv3.SortByModRevision, clientv3.SortDescend))
 	c.measureRead("keys only", 2, "/pods/", keys, clientv3.WithKeysOnly())
 	c.measureCPU("get of a random key, 32 clients", 1+keys/5, 32, func(int) { c.get(key("/pods/", rand.IntN(keys))) })
 	hashAndSnapshot(c)
 	c.parallel(keys/10, 32, func(int) { must(c.Put(c.ctx, key("/pods/", rand.IntN(keys)), randomValue(4096))) })
-	pages("pages of 500, after writes to a tenth of the keys", 500)
+	measurePages("pages of 500, after writes to a tenth of the keys", 500)
 	c.measureCPU("rewrite with compactions, per put", keys, 32, func(i int) {
 		must(c.Put(c.ctx, key("/pods/", i), randomValue(4096)))
 		// The interval is a multiple of the number of clients, so one client does all compactions, in order.
@@ -343,19 +343,19 @@ func gigabyte(c *cluster, keys int) {
 // previous round.
 func churn(c *cluster, rounds int) {
 	const nodes, eventsPerRound, eventLifetime = 2000, 500, 10
-	var live []clientv3.LeaseID
+	var liveLeases []clientv3.LeaseID
 	c.measureCPU("one round", rounds, 1, func(round int) {
-		previous := c.revision()
+		previousRevision := c.revision()
 		c.load("/leases/", nodes, 500)
 		lease := must(c.Grant(c.ctx, 3600)).ID
 		c.load(key("/events/", round*7919%100_000), eventsPerRound, 500, clientv3.WithLease(lease))
-		if live = append(live, lease); len(live) > eventLifetime {
-			must(c.Revoke(c.ctx, live[0]))
-			live = live[1:]
+		if liveLeases = append(liveLeases, lease); len(liveLeases) > eventLifetime {
+			must(c.Revoke(c.ctx, liveLeases[0]))
+			liveLeases = liveLeases[1:]
 		}
-		must(c.Compact(c.ctx, previous, clientv3.WithCompactPhysical()))
+		must(c.Compact(c.ctx, previousRevision, clientv3.WithCompactPhysical()))
 	})
-	c.measureRead("list of the Events at the end", 20, "/events/", len(live)*eventsPerRound)
+	c.measureRead("list of the Events at the end", 20, "/events/", len(liveLeases)*eventsPerRound)
 	c.measureRead("list of the Leases at the end", 20, "/leases/", nodes)
 	c.report(row{"all files at the end", "MiB"}, c.diskBytes()/mebibyte)
 }

@@ -103,28 +103,28 @@ impl Connection {
     pub async fn call(&mut self, method: &Uri, body: Bytes) -> Result<Bytes, CallError> {
         let (response, mut request_stream) = self.open(method).await?;
         request_stream.send_data(body, true)?;
-        let (head, mut received) = response.await?.into_parts();
-        let mut first = Bytes::new();
+        let (head, mut response_body) = response.await?.into_parts();
+        let mut first_chunk = Bytes::new();
         let mut buffer = BytesMut::new();
-        while let Some(chunk) = received.data().await {
+        while let Some(chunk) = response_body.data().await {
             let chunk = chunk?;
             // This cannot fail, because it releases exactly the number of bytes just received.
-            let _ = received.flow_control().release_capacity(chunk.len());
-            if first.is_empty() {
-                first = chunk;
+            let _ = response_body.flow_control().release_capacity(chunk.len());
+            if first_chunk.is_empty() {
+                first_chunk = chunk;
             } else {
                 if buffer.is_empty() {
-                    buffer.reserve(message_length(&first) + FRAME_PREFIX_BYTES);
-                    buffer.put_slice(&first);
+                    buffer.reserve(message_length(&first_chunk) + FRAME_PREFIX_BYTES);
+                    buffer.put_slice(&first_chunk);
                 }
                 buffer.put_slice(&chunk);
             }
         }
-        match received.trailers().await? {
+        match response_body.trailers().await? {
             Some(trailers) => check_status(&trailers)?,
             None => check_status(&head.headers)?,
         }
-        let mut framed = if buffer.is_empty() { first } else { buffer.freeze() };
+        let mut framed = if buffer.is_empty() { first_chunk } else { buffer.freeze() };
         if framed.len() < FRAME_PREFIX_BYTES {
             return Err(CallError::Unexpected(format!(
                 "truncated message of {} bytes",
@@ -141,15 +141,15 @@ impl Connection {
     pub async fn call_streaming(&mut self, method: &Uri, body: Bytes) -> Result<usize, CallError> {
         let (response, mut request_stream) = self.open(method).await?;
         request_stream.send_data(body, true)?;
-        let (head, mut received) = response.await?.into_parts();
+        let (head, mut response_body) = response.await?.into_parts();
         let mut bytes = 0;
-        while let Some(chunk) = received.data().await {
+        while let Some(chunk) = response_body.data().await {
             let chunk = chunk?;
             bytes += chunk.len();
             // This cannot fail, because it releases exactly the number of bytes just received.
-            let _ = received.flow_control().release_capacity(chunk.len());
+            let _ = response_body.flow_control().release_capacity(chunk.len());
         }
-        match received.trailers().await? {
+        match response_body.trailers().await? {
             Some(trailers) => check_status(&trailers)?,
             None => check_status(&head.headers)?,
         }
@@ -166,8 +166,8 @@ impl Connection {
         request: &impl Message,
     ) -> Result<Response, CallError> {
         let method = self.endpoint.method(method);
-        let received = self.call(&method, frame(request)).await?;
-        Response::decode(received).map_err(|error| CallError::Unexpected(error.to_string()))
+        let response = self.call(&method, frame(request)).await?;
+        Response::decode(response).map_err(|error| CallError::Unexpected(error.to_string()))
     }
 
     /// Opens a bidirectional stream. Sends `first` immediately, because some servers send no headers until they
@@ -280,14 +280,15 @@ fn message_length(bytes: &[u8]) -> usize {
 }
 
 fn check_status(headers: &HeaderMap) -> Result<(), CallError> {
-    let text = |name: &str| {
+    let header_value = |name: &str| {
         headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned()
     };
     match headers.get("grpc-status") {
         Some(status) if status.as_bytes() == b"0" => Ok(()),
-        Some(_) => {
-            Err(CallError::Status { code: text("grpc-status"), message: text("grpc-message") })
-        }
+        Some(_) => Err(CallError::Status {
+            code: header_value("grpc-status"),
+            message: header_value("grpc-message"),
+        }),
         None => Err(CallError::Unexpected("a response without a status".to_owned())),
     }
 }

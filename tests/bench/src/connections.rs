@@ -57,19 +57,19 @@ pub async fn measure_idle(cluster: &mut Cluster) -> Result<IdleResults, ServerEr
     setrlimit(Resource::Nofile, file_limit).map_err(std::io::Error::from)?;
     let endpoint = Endpoint::new(cluster.endpoints().await?.remove(0));
     let totals = Arc::new(Totals::default());
-    let before = cluster.resident_bytes().0;
+    let bytes_before = cluster.resident_bytes().0;
     let mut clients = JoinSet::new();
     for _ in 0..CONNECTIONS {
         clients.spawn(run_client(endpoint.clone(), Arc::clone(&totals)));
     }
     wait_for_count(&totals.watches, CONNECTIONS * WATCHES_PER_CLIENT).await?;
-    let connection_bytes = (cluster.resident_bytes().0 - before) as f64 / CONNECTIONS as f64;
+    let connection_bytes = (cluster.resident_bytes().0 - bytes_before) as f64 / CONNECTIONS as f64;
 
     let pids = cluster.pids();
     let idle_start = Sample::take(&pids);
     sleep(IDLE_DURATION).await;
-    let idle_cpu =
-        Sample::take(&pids).since(&idle_start).servers.as_secs_f64() / IDLE_DURATION.as_secs_f64();
+    let idle_cpu = Sample::take(&pids).since(&idle_start).server_cpu.as_secs_f64()
+        / IDLE_DURATION.as_secs_f64();
 
     let mut writer = endpoint.connect().await?;
     let put = PutRequest { key: "watched".into(), ..PutRequest::default() };
@@ -118,19 +118,19 @@ async fn watch(endpoint: &Endpoint, totals: &Totals) -> Result<(), CallError> {
     for _ in 1..WATCHES_PER_CLIENT {
         stream.send(create.clone())?;
     }
-    let mut created = 0;
+    let mut created_watches = 0;
     loop {
-        let open = stream
+        let is_open = stream
             .receive(|message| {
                 let response = WatchResponse::decode(message).unwrap_or_default();
-                created += usize::from(response.created);
+                created_watches += usize::from(response.created);
                 totals.watches.fetch_add(usize::from(response.created), Relaxed);
                 totals.events.fetch_add(response.events.len(), Relaxed);
             })
             .await;
-        if !matches!(open, Ok(true)) {
-            totals.watches.fetch_sub(created, Relaxed);
-            return open.map(drop);
+        if !matches!(is_open, Ok(true)) {
+            totals.watches.fetch_sub(created_watches, Relaxed);
+            return is_open.map(drop);
         }
     }
 }

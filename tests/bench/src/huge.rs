@@ -67,8 +67,8 @@ pub async fn measure(
     let endpoint = Endpoint::new(&options.endpoints[0]);
     measure_under_load(plan, &options, &JOIN, emit, cluster.join()).await?;
 
-    cluster.reset_peak()?;
-    let before = cluster.resident_bytes().0;
+    cluster.reset_peak_memory()?;
+    let bytes_before = cluster.resident_bytes().0;
     let started = Instant::now();
     let mut connection = endpoint.connect().await?;
     let method = endpoint.method("etcdserverpb.Maintenance/Snapshot");
@@ -76,7 +76,7 @@ pub async fn measure(
     eprintln!("  snapshot size: {} bytes", snapshot.await?);
     emit("huge-snapshot", seconds(started.elapsed()));
     let peak = cluster.resident_bytes().1;
-    emit("huge-snapshot-memory", mebibytes(peak - before));
+    emit("huge-snapshot-memory", mebibytes(peak - bytes_before));
     Ok(())
 }
 

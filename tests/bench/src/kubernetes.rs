@@ -52,12 +52,14 @@ pub async fn measure_consistent_list(endpoint: &str) -> Result<Duration, CallErr
     let mut watch = api_server.stream("etcdserverpb.Watch/Watch", create).await?;
     let mut watch_revision = 0;
     let mut latencies = Vec::new();
-    let mut next_request = Instant::now();
+    let mut next_progress_request_at = Instant::now();
     for _ in 0..LISTS {
         put(&mut writer, "registry/leases/node").await?;
         let started = Instant::now();
-        let root = RangeRequest { key: "registry/pods".into(), ..RangeRequest::default() };
-        let range: RangeResponse = api_server.unary("etcdserverpb.KV/Range", &root).await?;
+        let revision_request =
+            RangeRequest { key: "registry/pods".into(), ..RangeRequest::default() };
+        let range: RangeResponse =
+            api_server.unary("etcdserverpb.KV/Range", &revision_request).await?;
         let target_revision = range.header.map_or(0, |header| header.revision);
         while watch_revision < target_revision {
             if started.elapsed() > MAX_WAIT {
@@ -72,12 +74,12 @@ pub async fn measure_consistent_list(endpoint: &str) -> Result<Duration, CallErr
                 }
             });
             tokio::select! {
-                open = receive => if !open? {
+                is_open = receive => if !is_open? {
                     return Err(CallError::Unexpected("the watch ended".to_owned()));
                 },
-                () = sleep_until(next_request) => {
+                () = sleep_until(next_progress_request_at) => {
                     watch.send(progress.clone())?;
-                    next_request = Instant::now() + PROGRESS_INTERVAL;
+                    next_progress_request_at = Instant::now() + PROGRESS_INTERVAL;
                 }
             }
         }

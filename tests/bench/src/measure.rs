@@ -15,9 +15,9 @@ const STAT_BLOCK_BYTES: u64 = 512;
 #[derive(Clone, Debug)]
 pub struct Sample {
     at: Instant,
-    client: Duration,
-    servers: Duration,
-    machine: Duration,
+    client_cpu: Duration,
+    server_cpu: Duration,
+    machine_busy_time: Duration,
     threads: BTreeMap<String, Duration>,
 }
 
@@ -27,9 +27,9 @@ pub struct Usage {
     /// Wall time between the samples.
     pub elapsed: Duration,
     /// The CPU time of this process, the load generator.
-    pub client: Duration,
+    pub client_cpu: Duration,
     /// The total CPU time of the measured processes.
-    pub servers: Duration,
+    pub server_cpu: Duration,
     /// The share of the machine's CPU time that other processes used, from 0 to 1.
     pub background_cpu_share: f64,
     /// The measured processes' CPU time by thread name. Numeric suffixes are stripped, so that a pool is one entry.
@@ -37,18 +37,18 @@ pub struct Usage {
 }
 
 impl Sample {
-    /// Reads the counters of this process, of `servers` (process ids) and of the machine. A process
+    /// Reads the counters of this process, of `server_pids` (process ids) and of the machine. A process
     /// that has exited counts as zero.
-    pub fn take(servers: &[u32]) -> Self {
+    pub fn take(server_pids: &[u32]) -> Self {
         let mut threads = BTreeMap::new();
-        for pid in servers {
+        for pid in server_pids {
             add_threads(*pid, &mut threads);
         }
         Self {
             at: Instant::now(),
-            client: own_cpu(),
-            servers: servers.iter().map(|pid| process_cpu(*pid)).sum(),
-            machine: machine_cpu(),
+            client_cpu: own_cpu(),
+            server_cpu: server_pids.iter().map(|pid| process_cpu(*pid)).sum(),
+            machine_busy_time: machine_cpu(),
             threads,
         }
     }
@@ -56,11 +56,11 @@ impl Sample {
     /// Resources used since `earlier`.
     pub fn since(&self, earlier: &Self) -> Usage {
         let elapsed = self.at - earlier.at;
-        let client = self.client.saturating_sub(earlier.client);
-        let servers = self.servers.saturating_sub(earlier.servers);
-        let machine = self.machine.saturating_sub(earlier.machine);
+        let client_cpu = self.client_cpu.saturating_sub(earlier.client_cpu);
+        let server_cpu = self.server_cpu.saturating_sub(earlier.server_cpu);
+        let machine_busy_time = self.machine_busy_time.saturating_sub(earlier.machine_busy_time);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let background = machine.saturating_sub(client + servers).as_secs_f64();
+        let background = machine_busy_time.saturating_sub(client_cpu + server_cpu).as_secs_f64();
         let threads = self
             .threads
             .iter()
@@ -72,8 +72,8 @@ impl Sample {
             .collect();
         Usage {
             elapsed,
-            client,
-            servers,
+            client_cpu,
+            server_cpu,
             background_cpu_share: background / (elapsed.as_secs_f64() * cores as f64),
             threads,
         }
@@ -99,11 +99,11 @@ pub fn disk_bytes(path: &Path) -> u64 {
     disk_bytes_of_new_inodes(path, &mut HashSet::new())
 }
 
-fn disk_bytes_of_new_inodes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
+fn disk_bytes_of_new_inodes(path: &Path, seen_inodes: &mut HashSet<u64>) -> u64 {
     let Ok(metadata) = fs::symlink_metadata(path) else {
         return 0;
     };
-    if !counted.insert(metadata.ino()) {
+    if !seen_inodes.insert(metadata.ino()) {
         return 0;
     }
     let allocated = metadata.blocks() * STAT_BLOCK_BYTES;
@@ -111,7 +111,8 @@ fn disk_bytes_of_new_inodes(path: &Path, counted: &mut HashSet<u64>) -> u64 {
         return allocated;
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();
-    allocated + entries.map(|entry| disk_bytes_of_new_inodes(&entry.path(), counted)).sum::<u64>()
+    allocated
+        + entries.map(|entry| disk_bytes_of_new_inodes(&entry.path(), seen_inodes)).sum::<u64>()
 }
 
 fn own_cpu() -> Duration {
@@ -173,12 +174,12 @@ mod tests {
         let pid = std::process::id();
         let before = Sample::take(&[pid]);
         // Wait for CPU time, not wall time, in case the machine is busy. `/proc` counts in 10 ms ticks.
-        while own_cpu() < before.client + Duration::from_millis(100) {
+        while own_cpu() < before.client_cpu + Duration::from_millis(100) {
             assert!(before.at.elapsed() < Duration::from_secs(60), "the CPU time is not advancing");
         }
         let usage = Sample::take(&[pid]).since(&before);
-        assert!(usage.client >= Duration::from_millis(100), "{usage:?}");
-        assert!(usage.servers > Duration::ZERO, "{usage:?}");
+        assert!(usage.client_cpu >= Duration::from_millis(100), "{usage:?}");
+        assert!(usage.server_cpu > Duration::ZERO, "{usage:?}");
         assert!(!usage.threads.is_empty());
         assert!(resident_bytes(pid).1 >= resident_bytes(pid).0 / 2);
     }

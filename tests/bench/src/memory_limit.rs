@@ -18,7 +18,7 @@ impl MemoryLimit {
         let root = Path::new(CGROUP_ROOT);
         // cgroup v1 has a separate hierarchy for memory.
         let v1_root = root.join("memory");
-        let (parent, limit) = if v1_root.exists() {
+        let (parent, limit_file) = if v1_root.exists() {
             (v1_root.as_path(), "memory.limit_in_bytes")
         } else {
             fs::write(root.join("cgroup.subtree_control"), "+memory").map_err(add_context)?;
@@ -26,7 +26,7 @@ impl MemoryLimit {
         };
         let cgroup = parent.join(format!("metastore-bench-{}-{name}", std::process::id()));
         fs::create_dir_all(&cgroup).map_err(add_context)?;
-        fs::write(cgroup.join(limit), bytes.to_string()).map_err(add_context)?;
+        fs::write(cgroup.join(limit_file), bytes.to_string()).map_err(add_context)?;
         Ok(Self(cgroup))
     }
 

@@ -20,25 +20,25 @@ const NEW_PAGE: &str = "# Performance\n\n";
 /// All results. Side 0 is etcd and side 1 is MetaStore, each with one list of outcomes per round.
 #[derive(Default)]
 pub struct Results {
-    sides: [Vec<Vec<Outcome>>; 2],
+    by_server: [Vec<Vec<Outcome>>; 2],
 }
 
 /// One table row: the values of etcd and MetaStore in each round.
 struct RowResults {
     group: Group,
     row: &'static str,
-    sides: [Vec<Option<Measurement>>; 2],
+    by_server: [Vec<Option<Measurement>>; 2],
 }
 
 impl Results {
     /// Begins a new round.
     pub fn start_round(&mut self) {
-        self.sides.iter_mut().for_each(|side| side.push(Vec::new()));
+        self.by_server.iter_mut().for_each(|rounds| rounds.push(Vec::new()));
     }
 
     /// Adds an outcome to the current round.
-    pub fn add(&mut self, side: usize, outcome: Outcome) {
-        self.sides[side].last_mut().expect("a round has begun").push(outcome);
+    pub fn add(&mut self, server: usize, outcome: Outcome) {
+        self.by_server[server].last_mut().expect("a round has begun").push(outcome);
     }
 
     /// The tables, in Markdown.
@@ -59,14 +59,14 @@ impl Results {
 
     /// Returns the number of performance requirements checked, and a description of each unmet requirement.
     pub fn verdict(&self) -> (usize, Vec<String>) {
-        let mut checked = 0;
+        let mut requirement_count = 0;
         let mut missed = Vec::new();
         for results in self.by_row() {
             for requirement in requirements(results.group, results.row) {
-                let Some(value) = results.summary(requirement.metric) else {
+                let Some(value) = results.value_to_check(requirement.metric) else {
                     continue;
                 };
-                checked += 1;
+                requirement_count += 1;
                 if !is_met(requirement, value) {
                     let text = describe(requirement, Some(value));
                     missed.push(format!(
@@ -77,14 +77,14 @@ impl Results {
                 }
             }
         }
-        (checked, missed)
+        (requirement_count, missed)
     }
 
     /// MetaStore's CPU time by thread, for each row.
     pub fn format_thread_cpu(&self) -> String {
         let mut text = String::new();
-        for outcome in self.sides[1].iter().flatten() {
-            let Measurement::Load(report) = &outcome.values else {
+        for outcome in self.by_server[1].iter().flatten() {
+            let Measurement::Load(report) = &outcome.measurement else {
                 continue;
             };
             let mut threads: Vec<_> = report.threads_us.iter().collect();
@@ -98,25 +98,25 @@ impl Results {
 
     fn by_row(&self) -> Vec<RowResults> {
         let mut order: Vec<(Group, &'static str)> = Vec::new();
-        for outcome in self.sides.iter().flatten().flatten() {
+        for outcome in self.by_server.iter().flatten().flatten() {
             if !order.contains(&(outcome.group, outcome.row)) {
                 order.push((outcome.group, outcome.row));
             }
         }
-        let values = |side: usize, group, row| {
+        let values = |server: usize, group, row| {
             let in_round = |outcomes: &Vec<Outcome>| {
                 let mut matching =
-                    outcomes.iter().filter(|one| one.group == group && one.row == row);
-                matching.next().map(|outcome| outcome.values.clone())
+                    outcomes.iter().filter(|outcome| outcome.group == group && outcome.row == row);
+                matching.next().map(|outcome| outcome.measurement.clone())
             };
-            self.sides[side].iter().map(in_round).collect()
+            self.by_server[server].iter().map(in_round).collect()
         };
         order
             .into_iter()
             .map(|(group, row)| RowResults {
                 group,
                 row,
-                sides: [values(0, group, row), values(1, group, row)],
+                by_server: [values(0, group, row), values(1, group, row)],
             })
             .collect()
     }
@@ -124,51 +124,62 @@ impl Results {
 
 impl RowResults {
     fn is_load(&self) -> bool {
-        self.sides.iter().flatten().flatten().any(|values| matches!(values, Measurement::Load(_)))
+        self.by_server
+            .iter()
+            .flatten()
+            .flatten()
+            .any(|measurement| matches!(measurement, Measurement::Load(_)))
     }
 
     /// One server's value in each round, or `None` where the row was not measured.
-    fn samples(&self, side: usize, read: impl Fn(&Measurement) -> Option<f64>) -> Vec<Option<f64>> {
-        self.sides[side].iter().map(|values| values.as_ref().and_then(&read)).collect()
+    fn samples(
+        &self,
+        server: usize,
+        read: impl Fn(&Measurement) -> Option<f64>,
+    ) -> Vec<Option<f64>> {
+        self.by_server[server]
+            .iter()
+            .map(|measurement| measurement.as_ref().and_then(&read))
+            .collect()
     }
 
-    fn median(&self, side: usize, read: impl Fn(&Measurement) -> Option<f64>) -> Option<f64> {
-        median(self.samples(side, read).into_iter().flatten().collect())
+    fn median(&self, server: usize, read: impl Fn(&Measurement) -> Option<f64>) -> Option<f64> {
+        median(self.samples(server, read).into_iter().flatten().collect())
     }
 
     /// The minimum, median and maximum of MetaStore's value divided by etcd's. Ratios are taken within each round,
     /// because the machine's performance drifts.
     fn ratios(&self, read: impl Fn(&Measurement) -> Option<f64>) -> Option<(f64, f64, f64)> {
         let etcd = self.samples(0, &read);
-        let ours = self.samples(1, &read);
+        let metastore = self.samples(1, &read);
         let ratios: Vec<f64> = etcd
             .into_iter()
-            .zip(ours)
-            .filter_map(|(etcd, ours)| Some(ours? / etcd.filter(|value| *value > 0.0)?))
+            .zip(metastore)
+            .filter_map(|(etcd, metastore)| Some(metastore? / etcd.filter(|value| *value > 0.0)?))
             .collect();
         let min = ratios.iter().copied().reduce(f64::min)?;
         let max = ratios.iter().copied().reduce(f64::max)?;
         Some((min, median(ratios)?, max))
     }
 
-    fn summary(&self, metric: Metric) -> Option<f64> {
+    fn value_to_check(&self, metric: Metric) -> Option<f64> {
         if metric == Metric::Absolute {
-            return self.median(1, |values| read(metric, values));
+            return self.median(1, |measurement| metric_value(metric, measurement));
         }
-        self.ratios(|values| read(metric, values)).map(|(_, median, _)| median)
+        self.ratios(|measurement| metric_value(metric, measurement)).map(|(_, median, _)| median)
     }
 
     fn format_requirements(&self) -> String {
         let texts: Vec<String> = requirements(self.group, self.row)
             .into_iter()
-            .map(|requirement| describe(requirement, self.summary(requirement.metric)))
+            .map(|requirement| describe(requirement, self.value_to_check(requirement.metric)))
             .collect();
         texts.join(", ")
     }
 }
 
-fn read(metric: Metric, values: &Measurement) -> Option<f64> {
-    match (metric, values) {
+fn metric_value(metric: Metric, measurement: &Measurement) -> Option<f64> {
+    match (metric, measurement) {
         (Metric::Rate, Measurement::Load(report)) => Some(report.rate),
         (Metric::P50, Measurement::Load(report)) => Some(report.p50_us as f64),
         (Metric::Cpu, Measurement::Load(report)) => Some(report.server_cpu_us),
@@ -206,37 +217,37 @@ fn load_table(rows: &[&RowResults]) -> String {
     let mut has_rows = false;
     for results in rows.iter().filter(|row| row.is_load()) {
         has_rows = true;
-        let load = |side, read: fn(&LoadReport) -> f64| {
-            results.median(side, |values| match values {
+        let median_of = |server, read: fn(&LoadReport) -> f64| {
+            results.median(server, |measurement| match measurement {
                 Measurement::Load(report) => Some(read(report)),
                 _ => None,
             })
         };
-        let rate = |side| format_number(load(side, |report| report.rate));
-        let latency = |side| {
-            let p50 = load(side, |report| report.p50_us as f64 / 1e3);
-            let p99 = load(side, |report| report.p99_us as f64 / 1e3);
+        let rate = |server| format_number(median_of(server, |report| report.rate));
+        let latency = |server| {
+            let p50 = median_of(server, |report| report.p50_us as f64 / 1e3);
+            let p99 = median_of(server, |report| report.p99_us as f64 / 1e3);
             format!("{} / {}", format_number(p50), format_number(p99))
         };
-        let cpu = |side| format_number(load(side, |report| report.server_cpu_us));
-        let noise = [0, 1].map(|side| load(side, |report| report.background_cpu_share));
+        let cpu = |server| format_number(median_of(server, |report| report.server_cpu_us));
+        let noise = [0, 1].map(|server| median_of(server, |report| report.background_cpu_share));
         let noise = noise.into_iter().flatten().fold(0.0, f64::max);
-        let mark = if noise > NOISE_SHARE {
+        let noise_warning = if noise > NOISE_SHARE {
             format!(" ⚠ {:.0} %", noise * 100.0)
         } else {
             String::new()
         };
         text += &format!(
-            "| {}{mark} | {} | {} | {} | {} | {} | {} | {} | {} | {} |\n",
+            "| {}{noise_warning} | {} | {} | {} | {} | {} | {} | {} | {} | {} |\n",
             title(results.row),
             rate(0),
             rate(1),
-            format_ratios(results.ratios(|values| read(Metric::Rate, values))),
+            format_ratios(results.ratios(|measurement| metric_value(Metric::Rate, measurement))),
             latency(0),
             latency(1),
             cpu(0),
             cpu(1),
-            format_ratios(results.ratios(|values| read(Metric::Cpu, values))),
+            format_ratios(results.ratios(|measurement| metric_value(Metric::Cpu, measurement))),
             results.format_requirements(),
         );
     }
@@ -250,11 +261,16 @@ fn number_table(rows: &[&RowResults]) -> String {
     let mut has_rows = false;
     for results in rows.iter().filter(|row| !row.is_load()) {
         has_rows = true;
-        let unit = results.sides.iter().flatten().flatten().find_map(|values| match values {
-            Measurement::Number(_, unit) => Some(*unit),
-            _ => None,
-        });
-        let value = |side| match results.median(side, |values| read(Metric::Number, values)) {
+        let unit =
+            results.by_server.iter().flatten().flatten().find_map(
+                |measurement| match measurement {
+                    Measurement::Number(_, unit) => Some(*unit),
+                    _ => None,
+                },
+            );
+        let value = |server| match results
+            .median(server, |measurement| metric_value(Metric::Number, measurement))
+        {
             Some(value) => format!("{} {}", format_number(Some(value)), unit.unwrap_or_default()),
             None => "n/a".to_owned(),
         };
@@ -263,7 +279,7 @@ fn number_table(rows: &[&RowResults]) -> String {
             title(results.row),
             value(0),
             value(1),
-            format_ratios(results.ratios(|values| read(Metric::Number, values))),
+            format_ratios(results.ratios(|measurement| metric_value(Metric::Number, measurement))),
             results.format_requirements(),
         );
     }
@@ -336,11 +352,11 @@ mod tests {
 
     fn results(values: &[(f64, f64)]) -> Results {
         let mut results = Results::default();
-        for (etcd, ours) in values {
+        for (etcd, metastore) in values {
             results.start_round();
-            for (side, value) in [etcd, ours].into_iter().enumerate() {
-                let values = Measurement::Number(*value, "MiB");
-                results.add(side, Outcome { group: Group::Large, row: "memory", values });
+            for (server, value) in [etcd, metastore].into_iter().enumerate() {
+                let measurement = Measurement::Number(*value, "MiB");
+                results.add(server, Outcome { group: Group::Large, row: "memory", measurement });
             }
         }
         results
@@ -359,8 +375,8 @@ mod tests {
 
     #[test]
     fn verdict_lists_missed_requirements() {
-        let (checked, missed) = results(&[(100.0, 50.0)]).verdict();
-        assert_eq!(checked, 1);
+        let (requirement_count, missed) = results(&[(100.0, 50.0)]).verdict();
+        assert_eq!(requirement_count, 1);
         assert_eq!(missed.len(), 1);
         assert!(missed[0].contains("miss (0.50)"), "{missed:?}");
     }

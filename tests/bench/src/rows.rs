@@ -103,7 +103,7 @@ pub struct Outcome {
     /// The row's name, as accepted by `--only`.
     pub row: &'static str,
     /// The measured values.
-    pub values: Measurement,
+    pub measurement: Measurement,
 }
 
 /// The metric that a requirement applies to.
@@ -328,10 +328,10 @@ impl Plan {
     }
 
     fn includes_load(&self, group: Group, row: &str) -> bool {
-        let quick = QUICK_ROWS.contains(&row)
+        let is_quick_row = QUICK_ROWS.contains(&row)
             || (group == Group::One && QUICK_ONE_MEMBER_ROWS.contains(&row));
         let applies = group == Group::Three || row != "put-256-all";
-        applies && self.includes(row) && (quick || !self.quick || !self.only.is_empty())
+        applies && self.includes(row) && (is_quick_row || !self.quick || !self.only.is_empty())
     }
 
     /// Whether any row of the group is selected.
@@ -367,7 +367,7 @@ pub async fn measure_group(
     let mut server = server.clone();
     server.memory_bytes_max = (group == Group::Huge).then_some(huge::MEMORY_BYTES);
     let mut cluster = Cluster::start(&server, directory, group.members()).await?;
-    let mut emit = |row, values| emit(Outcome { group, row, values });
+    let mut emit = |row, measurement| emit(Outcome { group, row, measurement });
     match group {
         Group::One | Group::Three => {
             measure_loads(plan, group, &cluster, &mut emit).await?;
@@ -398,9 +398,9 @@ async fn measure_loads(
 ) -> Result<(), ServerError> {
     let endpoints = cluster.endpoints().await?;
     let options = LoadOptions::new(Operation::Fill, endpoints[..1].to_vec());
-    let list = KeySpace { prefix: "list/".to_owned(), count: 10_000 };
+    let list_keys = KeySpace { prefix: "list/".to_owned(), count: 10_000 };
     fill(options.clone()).await?;
-    fill(LoadOptions { keys: list.clone(), ..options }).await?;
+    fill(LoadOptions { keys: list_keys.clone(), ..options }).await?;
     let selected = LOAD_ROWS.iter().filter(|(name, ..)| plan.includes_load(group, name));
     for &(name, _, operation, clients, target) in selected {
         // The leader may have changed since the last row.
@@ -410,7 +410,7 @@ async fn measure_loads(
         options.clients = clients;
         options.server_pids = cluster.pids();
         match operation {
-            Operation::List | Operation::Count => options.keys = list.clone(),
+            Operation::List | Operation::Count => options.keys = list_keys.clone(),
             Operation::TxnPuts => {
                 options.keys.prefix = "batch/".to_owned();
                 options.batch = PUTS_PER_TXN;

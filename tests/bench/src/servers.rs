@@ -84,8 +84,8 @@ pub struct Cluster {
 
 struct Member {
     name: String,
-    client: String,
-    peer: String,
+    client_address: String,
+    peer_address: String,
     process: Option<Child>,
     memory_limit: Option<MemoryLimit>,
 }
@@ -121,13 +121,13 @@ impl Cluster {
     pub async fn endpoints(&self) -> Result<Vec<String>, ServerError> {
         let mut endpoints = Vec::new();
         for member in &self.members {
-            let mut connection = Endpoint::new(&member.client).connect().await?;
+            let mut connection = Endpoint::new(&member.client_address).connect().await?;
             let status: StatusResponse = connection
                 .unary("etcdserverpb.Maintenance/Status", &StatusRequest::default())
                 .await?;
             let own_id = status.header.map_or(0, |header| header.member_id);
             let position = if status.leader == own_id { 0 } else { endpoints.len() };
-            endpoints.insert(position, member.client.clone());
+            endpoints.insert(position, member.client_address.clone());
         }
         Ok(endpoints)
     }
@@ -152,7 +152,7 @@ impl Cluster {
     ///
     /// # Errors
     /// An I/O error if a member has exited. Abort the measurement.
-    pub fn reset_peak(&self) -> Result<(), std::io::Error> {
+    pub fn reset_peak_memory(&self) -> Result<(), std::io::Error> {
         // Writing 5 resets `VmHWM`.
         let reset = |pid| fs::write(format!("/proc/{pid}/clear_refs"), "5");
         self.pids().into_iter().try_for_each(reset)
@@ -190,7 +190,7 @@ impl Cluster {
     /// [`ServerError::Io`] if the signal cannot be sent.
     pub fn kill(&mut self, endpoint: &str) -> Result<(), ServerError> {
         let mut members = self.members.iter_mut();
-        let member = members.find(|member| member.client == endpoint);
+        let member = members.find(|member| member.client_address == endpoint);
         if let Some(process) = member.and_then(|member| member.process.as_mut()) {
             process.start_kill()?;
         }
@@ -219,7 +219,7 @@ impl Cluster {
         self.add_member(ports[0], ports[1])?;
         let index = self.members.len() - 1;
         let request = MemberAddRequest {
-            peer_ur_ls: vec![format!("http://{}", self.members[index].peer)],
+            peer_ur_ls: vec![format!("http://{}", self.members[index].peer_address)],
             is_learner: true,
         };
         let added: MemberAddResponse =
@@ -247,8 +247,8 @@ impl Cluster {
         let name = format!("member{}", self.members.len());
         let memory_limit = self.server.memory_bytes_max;
         self.members.push(Member {
-            client: format!("127.0.0.1:{client_port}"),
-            peer: format!("127.0.0.1:{peer_port}"),
+            client_address: format!("127.0.0.1:{client_port}"),
+            peer_address: format!("127.0.0.1:{peer_port}"),
             process: None,
             memory_limit: memory_limit.map(|bytes| MemoryLimit::new(&name, bytes)).transpose()?,
             name,
@@ -272,17 +272,17 @@ impl Cluster {
         let initial_cluster: Vec<String> = self
             .members
             .iter()
-            .map(|member| format!("{}=http://{}", member.name, member.peer))
+            .map(|member| format!("{}=http://{}", member.name, member.peer_address))
             .collect();
         let member = &self.members[index];
         let log = File::options().create(true).append(true).open(self.log_path(member))?;
         let process = Command::new(&self.server.path)
             .arg(format!("--name={}", member.name))
             .arg(format!("--data-dir={}", self.data_directory(member).display()))
-            .arg(format!("--listen-client-urls=http://{}", member.client))
-            .arg(format!("--advertise-client-urls=http://{}", member.client))
-            .arg(format!("--listen-peer-urls=http://{}", member.peer))
-            .arg(format!("--initial-advertise-peer-urls=http://{}", member.peer))
+            .arg(format!("--listen-client-urls=http://{}", member.client_address))
+            .arg(format!("--advertise-client-urls=http://{}", member.client_address))
+            .arg(format!("--listen-peer-urls=http://{}", member.peer_address))
+            .arg(format!("--initial-advertise-peer-urls=http://{}", member.peer_address))
             .arg(format!("--initial-cluster={}", initial_cluster.join(",")))
             .arg(format!("--initial-cluster-state={cluster_state}"))
             .arg(format!("--quota-backend-bytes={QUOTA_BYTES}"))
@@ -303,7 +303,7 @@ impl Cluster {
     async fn wait_until_ready(&mut self) -> Result<(), ServerError> {
         let deadline = Instant::now() + READY_TIMEOUT;
         for index in 0..self.members.len() {
-            let endpoint = Endpoint::new(&self.members[index].client);
+            let endpoint = Endpoint::new(&self.members[index].client_address);
             loop {
                 if let Ok(Ok(())) = timeout(PROBE_TIMEOUT, probe(&endpoint)).await {
                     break;

@@ -11,9 +11,9 @@ async function main(endpoint) {
   assert.strictEqual(await client.get('smoke/number').number(), 42);
 
   const watcher = await client.watch().prefix('smoke/watched/').create();
-  const seen = new Promise((resolve) => watcher.on('put', (pair) => resolve(pair.key.toString())));
+  const firstEventKey = new Promise((resolve) => watcher.on('put', (pair) => resolve(pair.key.toString())));
   await client.put('smoke/watched/1').value('x');
-  assert.strictEqual(await seen, 'smoke/watched/1');
+  assert.strictEqual(await firstEventKey, 'smoke/watched/1');
   await watcher.cancel();
 
   const lease = client.lease(30);

@@ -35,7 +35,7 @@ func (r revisions) add(revision int64, changes []change) error {
 // committedHistory rebuilds the history that etcd's suite reads from the WAL: one transaction per revision. The sources
 // are each member's watch of all keys, and the acknowledged writes. It fails if the sources disagree or leave a gap.
 func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error) {
-	seen := revisions{}
+	observedRevisions := revisions{}
 	var compactions []model.EtcdRequest
 	for _, client := range reports {
 		for _, watch := range client.Watch {
@@ -48,7 +48,7 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 					events[event.Revision] = append(events[event.Revision], change{event.Type, event.Key, event.Value})
 				}
 				for revision, changes := range events {
-					if err := seen.add(revision, changes); err != nil {
+					if err := observedRevisions.add(revision, changes); err != nil {
 						return nil, err
 					}
 				}
@@ -61,7 +61,7 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 				compactions = append(compactions, request)
 			}
 			if changes := acknowledgedChanges(request, response); len(changes) > 0 {
-				if err := seen.add(response.Revision, changes); err != nil {
+				if err := observedRevisions.add(response.Revision, changes); err != nil {
 					return nil, err
 				}
 			}
@@ -70,12 +70,12 @@ func committedHistory(reports []report.ClientReport) ([]model.EtcdRequest, error
 
 	var history []model.EtcdRequest
 	// An empty store is at revision 1.
-	for revision, last := int64(2), report.OperationsMaxRevision(reports); revision <= last || seen[revision] != nil; revision++ {
-		if seen[revision] == nil {
+	for revision, last := int64(2), report.OperationsMaxRevision(reports); revision <= last || observedRevisions[revision] != nil; revision++ {
+		if observedRevisions[revision] == nil {
 			return nil, fmt.Errorf("revision %d of %d is missing from all watches and acknowledged writes", revision, last)
 		}
 		txn := &model.TxnRequest{}
-		for _, change := range seen[revision] {
+		for _, change := range observedRevisions[revision] {
 			operation := model.EtcdOperation{Type: change.kind}
 			if change.kind == model.PutOperation {
 				operation.Put = model.PutOptions{Key: change.key, Value: change.value}

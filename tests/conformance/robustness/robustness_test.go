@@ -68,11 +68,11 @@ type fault func(context.Context, *testing.T, *e2e.EtcdProcessCluster)
 
 // runEachFault gives each fault its own history, as etcd does, because checking time grows exponentially with the
 // number of indeterminate requests.
-func runEachFault(t *testing.T, requests traffic.Traffic, profile traffic.Profile) {
-	t.Run("KillLeader", func(t *testing.T) { run(t, requests, profile, killLeader) })
-	t.Run("PauseLeader", func(t *testing.T) { run(t, requests, profile, pauseLeader) })
+func runEachFault(t *testing.T, workload traffic.Traffic, profile traffic.Profile) {
+	t.Run("KillLeader", func(t *testing.T) { run(t, workload, profile, killLeader) })
+	t.Run("PauseLeader", func(t *testing.T) { run(t, workload, profile, pauseLeader) })
 	for _, point := range []failpoint.Failpoint{failpoint.KillFailpoint, failpoint.MemberReplace} {
-		t.Run(point.Name(), func(t *testing.T) { run(t, requests, profile, fromFailpoint(point)) })
+		t.Run(point.Name(), func(t *testing.T) { run(t, workload, profile, fromFailpoint(point)) })
 	}
 }
 
@@ -104,7 +104,7 @@ func killAll(ctx context.Context, t *testing.T, cluster *e2e.EtcdProcessCluster)
 	require.NoError(t, cluster.Start(ctx))
 }
 
-func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject fault) {
+func run(t *testing.T, workload traffic.Traffic, profile traffic.Profile, inject fault) {
 	// BeforeTest changes to a temporary directory.
 	resultDirectory, err := filepath.Abs(".")
 	require.NoError(t, err)
@@ -117,13 +117,13 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 	defer cluster.Close()
 	cluster.Cfg.Logger = logger
 
-	reports := record(t, cluster, requests, profile, inject)
+	reports := record(t, cluster, workload, profile, inject)
 	defer saveIfFailed(t, filepath.Join(resultDirectory, filepath.Base(t.Name())+"-history"), reports)
 	assert.NoError(t, client.CheckEndOfTestHashKV(t.Context(), cluster))
 
 	history, err := committedHistory(reports)
 	require.NoError(t, err)
-	config := validate.Config{ExpectRevisionUnique: requests.ExpectUniqueRevision()}
+	config := validate.Config{ExpectRevisionUnique: workload.ExpectUniqueRevision()}
 	result := validate.ValidateAndReturnVisualize(logger, config, withAmbiguousDeletes(reports), history, linearizationTimeout)
 	if !assert.NoError(t, result.Error()) && result.Linearization.Status == validate.Failure {
 		// etcd's Visualize skips histories that failed.
@@ -137,10 +137,10 @@ func run(t *testing.T, requests traffic.Traffic, profile traffic.Profile, inject
 
 // saveIfFailed writes each client's operations and watch responses, in the format of report.LoadClientReports.
 func saveIfFailed(t testing.TB, directory string, reports []report.ClientReport) {
-	saved, err := report.NewTestReport(zap.NewNop(), directory, nil, nil)
+	testReport, err := report.NewTestReport(zap.NewNop(), directory, nil, nil)
 	require.NoError(t, err)
-	saved.SetClientReports(reports)
-	assert.NoError(t, saved.Finalize(t.Failed(), false))
+	testReport.SetClientReports(reports)
+	assert.NoError(t, testReport.Finalize(t.Failed(), false))
 }
 
 type failedTest struct{ testing.TB }
@@ -154,7 +154,7 @@ func TestFailureSavesHistory(t *testing.T) {
 }
 
 // record runs the traffic while the fault is injected, and returns what all clients saw.
-func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traffic, profile traffic.Profile, inject fault) []report.ClientReport {
+func record(t *testing.T, cluster *e2e.EtcdProcessCluster, workload traffic.Traffic, profile traffic.Profile, inject fault) []report.ClientReport {
 	ctx, cancel := context.WithTimeout(t.Context(), trafficTimeout)
 	defer cancel()
 	start, ids, logger := time.Now(), identity.NewIDProvider(), cluster.Cfg.Logger
@@ -168,19 +168,19 @@ func record(t *testing.T, cluster *e2e.EtcdProcessCluster, requests traffic.Traf
 			Lg: logger, Endpoints: cluster.EndpointsGRPC(), MaxRevisionChan: lastRevision, ClientSet: watchers,
 		})
 	}()
-	injected := make(chan report.FailpointInjection, 1)
+	faultDone := make(chan report.FailpointInjection, 1)
 	go func() {
 		// If the injection fails, closing the channel stops the traffic.
-		defer close(injected)
+		defer close(faultDone)
 		time.Sleep(faultFreePeriod)
 		period := report.FailpointInjection{Start: time.Since(start)}
 		inject(ctx, t, cluster)
 		period.End = time.Since(start)
 		time.Sleep(faultFreePeriod)
-		injected <- period
+		faultDone <- period
 	}()
 
-	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, requests, injected, clients))
+	lastRevision <- report.OperationsMaxRevision(traffic.SimulateTraffic(ctx, t, logger, cluster, profile, workload, faultDone, clients))
 	select {
 	case err := <-watchErr:
 		assert.NoError(t, err)

@@ -45,12 +45,12 @@ fn fix_checksums(content: &[u8]) -> Vec<u8> {
             break;
         };
         // FNV-1a.
-        let sum = hashed_bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
-            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
+        let hash = hashed_bytes.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
         });
         let offset = meta + META_HASHED_BYTES;
         if let Some(checksum) = bytes.get_mut(offset..offset + 8) {
-            checksum.copy_from_slice(&sum.to_le_bytes());
+            checksum.copy_from_slice(&hash.to_le_bytes());
         }
     }
     bytes
@@ -59,24 +59,24 @@ fn fix_checksums(content: &[u8]) -> Vec<u8> {
 /// Builds an etcd WAL with valid framing and checksums, from records of the form `kind ‖ length ‖ content`.
 fn build_wal(mut content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
-    let mut sum = 0;
+    let mut checksum = 0;
     append_record(&mut bytes, 4, 0, None);
     while let [kind, length, rest @ ..] = content {
         let length = usize::from(*length).min(rest.len());
         let (data, remaining) = rest.split_at(length);
         content = remaining;
-        sum = crc32c::crc32c_append(sum, data);
-        append_record(&mut bytes, u64::from(*kind), sum, Some(data));
+        checksum = crc32c::crc32c_append(checksum, data);
+        append_record(&mut bytes, u64::from(*kind), checksum, Some(data));
     }
     bytes
 }
 
 /// Appends a record: the length and padding, then a message with type, checksum and content.
-fn append_record(bytes: &mut Vec<u8>, kind: u64, sum: u32, data: Option<&[u8]>) {
+fn append_record(bytes: &mut Vec<u8>, kind: u64, checksum: u32, data: Option<&[u8]>) {
     let mut message = vec![1 << 3];
     put_varint(&mut message, kind);
     message.push(2 << 3);
-    put_varint(&mut message, u64::from(sum));
+    put_varint(&mut message, u64::from(checksum));
     if let Some(data) = data {
         message.push((3 << 3) | 2);
         put_varint(&mut message, data.len() as u64);

@@ -44,23 +44,24 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         return;
     };
     // Larger chunks for larger inputs keep each run short.
-    let chunks =
+    let chunk_sizes =
         |bytes: usize| [a, b, c, d].map(|chunk| (usize::from(chunk) + 1) * (bytes / 1024 + 1));
     let run = async {
         match mode % 3 {
             0 => {
-                let times = if size == u8::MAX { LARGE_BYTES / 2 / (frames.len() + 1) } else { 1 };
-                let sent = [PREFACE, &frames.repeat(times)].concat();
-                let chunked = echo(&sent, chunks(sent.len())).await;
+                let repetitions =
+                    if size == u8::MAX { LARGE_BYTES / 2 / (frames.len() + 1) } else { 1 };
+                let sent = [PREFACE, &frames.repeat(repetitions)].concat();
+                let chunked = echo(&sent, chunk_sizes(sent.len())).await;
                 assert!(
                     chunked == echo(&sent, [LARGE_BYTES; 4]).await,
                     "the output depends on the chunking"
                 );
             }
-            1 => compare_with_hyper(frames, chunks(frames.len())).await,
+            1 => compare_with_hyper(frames, chunk_sizes(frames.len())).await,
             _ => {
                 let body_bytes = usize::from(size) * usize::from(size);
-                serve_slow_client(frames, chunks(frames.len() + body_bytes), body_bytes).await;
+                serve_slow_client(frames, chunk_sizes(frames.len() + body_bytes), body_bytes).await;
             }
         }
     };
@@ -71,13 +72,13 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
 
 /// Sends bytes through both directions of the layer. Only the payloads of HEADERS frames may change, only an
 /// incomplete frame may be held back, and a client that does not read is blocked.
-async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
-    let (client, socket) = duplex(chunks[0]);
+async fn echo(sent: &[u8], chunk_sizes: [usize; 4]) -> Vec<u8> {
+    let (client, socket) = duplex(chunk_sizes[0]);
     let stream = FrameStream::new(socket, None);
     let mut inner = stream.clone();
     let server = stream.serve(async move {
         inner.read_exact(&mut [0; PREFACE.len()]).await.expect("the preface");
-        let mut buffer = vec![0; chunks[1].min(PAYLOAD_BYTES_MAX)];
+        let mut buffer = vec![0; chunk_sizes[1].min(PAYLOAD_BYTES_MAX)];
         while let bytes @ 1.. = inner.read(&mut buffer).await.expect("a read") {
             inner.write_all(&buffer[..bytes]).await.expect("a write");
         }
@@ -87,13 +88,13 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
     let (mut reader, mut writer) = split(client);
     let is_sent = Mutex::new(false);
     let send = async {
-        send(&mut writer, sent, &chunks[2..]).await;
+        send(&mut writer, sent, &chunk_sizes[2..]).await;
         *is_sent.lock() = true;
         writer.shutdown().await.expect("a shutdown");
     };
     let receive = async {
         sleep(UNTIL_IDLE).await;
-        assert!(!*is_sent.lock() || sent.len() <= BUFFERED_BYTES_MAX + 2 * chunks[0]);
+        assert!(!*is_sent.lock() || sent.len() <= BUFFERED_BYTES_MAX + 2 * chunk_sizes[0]);
         receive(&mut reader).await
     };
     let (result, (), received) = tokio::join!(server, send, receive);
@@ -107,8 +108,8 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
             break;
         }
         let echoed = rest.split_off(..frame.len()).expect("bytes are lost");
-        let preserved = if is_headers { HEADER_BYTES } else { frame.len() };
-        assert!(echoed[..preserved] == frame[..preserved], "bytes have changed");
+        let unchanged_bytes = if is_headers { HEADER_BYTES } else { frame.len() };
+        assert!(echoed[..unchanged_bytes] == frame[..unchanged_bytes], "bytes have changed");
     }
     assert!(rest.is_empty(), "bytes were added");
     received
@@ -116,14 +117,14 @@ async fn echo(sent: &[u8], chunks: [usize; 4]) -> Vec<u8> {
 
 /// Sends the same frames to hyper with and without the frame layer. The layer may make hyper accept more requests, but
 /// must not lose or change a request that plain hyper accepts.
-async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
+async fn compare_with_hyper(frames: &[u8], chunk_sizes: [usize; 4]) {
     let (plain_client, socket) = duplex(LARGE_BYTES);
-    let plain = Requests::default();
-    tokio::spawn(run_hyper(socket, Arc::clone(&plain), 10));
-    let (layered_client, socket) = duplex(chunks[0]);
-    let layered = Requests::default();
+    let plain_requests = Requests::default();
+    tokio::spawn(run_hyper(socket, Arc::clone(&plain_requests), 10));
+    let (layered_client, socket) = duplex(chunk_sizes[0]);
+    let layered_requests = Requests::default();
     let stream = FrameStream::new(socket, None);
-    tokio::spawn(stream.clone().serve(run_hyper(stream, Arc::clone(&layered), 10)));
+    tokio::spawn(stream.clone().serve(run_hyper(stream, Arc::clone(&layered_requests), 10)));
     let [mut to_plain, mut to_layered] = [plain_client, layered_client].map(|client| {
         let (mut reader, writer) = split(client);
         tokio::spawn(async move { receive(&mut reader).await });
@@ -132,9 +133,9 @@ async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
     // Send one frame at a time, or an error in a later frame could close the connection before a request is recorded.
     for frame in [PREFACE].into_iter().chain(split_frames(frames).map(|(frame, _)| frame)) {
         let is_open = send(&mut to_plain, frame, &[LARGE_BYTES]).await;
-        send(&mut to_layered, frame, &chunks[1..]).await;
+        send(&mut to_layered, frame, &chunk_sizes[1..]).await;
         sleep(UNTIL_IDLE).await;
-        let (plain, layered) = (plain.lock().pop(), layered.lock().pop());
+        let (plain, layered) = (plain_requests.lock().pop(), layered_requests.lock().pop());
         if !is_open || plain.is_none() && layered.is_some() {
             return;
         }
@@ -144,15 +145,15 @@ async fn compare_with_hyper(frames: &[u8], chunks: [usize; 4]) {
 
 /// Serves a client that starts reading late. The connection must terminate, and a client that pings too often must get
 /// complete frames followed by a GOAWAY.
-async fn serve_slow_client(frames: &[u8], chunks: [usize; 4], body_bytes: usize) {
-    let (client, socket) = duplex(chunks[0]);
+async fn serve_slow_client(frames: &[u8], chunk_sizes: [usize; 4], body_bytes: usize) {
+    let (client, socket) = duplex(chunk_sizes[0]);
     let pings = PingEnforcer::new(Duration::from_secs(3600));
     let _open_request = pings.open_requests().upgrade();
     let stream = FrameStream::new(socket, Some(pings));
     let server = stream.clone().serve(run_hyper(stream, Requests::default(), body_bytes));
     let (mut reader, mut writer) = split(client);
     let send = async {
-        send(&mut writer, &[PREFACE, frames].concat(), &chunks[1..]).await;
+        send(&mut writer, &[PREFACE, frames].concat(), &chunk_sizes[1..]).await;
         sleep(2 * UNTIL_IDLE).await;
         writer.shutdown().await.expect("a shutdown");
     };
@@ -191,9 +192,13 @@ async fn run_hyper(
 }
 
 /// Writes in chunks of these sizes. Returns whether the connection is still open.
-async fn send(writer: &mut (impl AsyncWrite + Unpin), mut bytes: &[u8], chunks: &[usize]) -> bool {
-    let mut chunks = chunks.iter().cycle();
-    while let Some(size) = chunks.next().filter(|_| !bytes.is_empty()) {
+async fn send(
+    writer: &mut (impl AsyncWrite + Unpin),
+    mut bytes: &[u8],
+    chunk_sizes: &[usize],
+) -> bool {
+    let mut chunk_sizes = chunk_sizes.iter().cycle();
+    while let Some(size) = chunk_sizes.next().filter(|_| !bytes.is_empty()) {
         let chunk;
         (chunk, bytes) = bytes.split_at(bytes.len().min(*size));
         if writer.write_all(chunk).await.is_err() {

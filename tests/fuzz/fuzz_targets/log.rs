@@ -30,8 +30,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     drop(open(&disk).expect("an empty disk"));
     let mut segment = disk.content(&path).expect("the first segment");
     // The first byte selects what to overwrite: the records, or the state in the segment header.
-    let (first, records) = input.split_first().unwrap_or((&0, &[]));
-    let start = if *first % 2 == 0 { SEGMENT_HEADER_BYTES } else { 128 };
+    let (selector, records) = input.split_first().unwrap_or((&0, &[]));
+    let start = if *selector % 2 == 0 { SEGMENT_HEADER_BYTES } else { 128 };
     write_records(&mut segment, start, records);
     disk.write_file(&path, segment);
     let Some(log) = open(&disk) else {
@@ -90,9 +90,9 @@ fn write_records(segment: &mut [u8], start: usize, mut input: &[u8]) {
         record[16..24].copy_from_slice(&group.to_le_bytes());
         record[24..24 + length].copy_from_slice(content);
         // The checksum is seeded with the segment's sequence number.
-        let sum = crc32c::crc32c_append(1, &record[4..]);
-        let sum = if step & 0x80 == 0 { sum } else { !sum };
-        record[..4].copy_from_slice(&sum.to_le_bytes());
+        let checksum = crc32c::crc32c_append(1, &record[4..]);
+        let checksum = if step & 0x80 == 0 { checksum } else { !checksum };
+        record[..4].copy_from_slice(&checksum.to_le_bytes());
         offset += size;
     }
 }

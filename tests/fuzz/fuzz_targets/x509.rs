@@ -53,17 +53,17 @@ fuzz_target!(|input: &[u8]| {
     };
     let pem = BASE64_STANDARD.encode(&ca.der);
     let pem = format!("-----BEGIN CERTIFICATE-----\n{pem}\n-----END CERTIFICATE-----\n");
-    let Ok(trusted) = TrustStore::from_pem(pem.as_bytes()) else {
+    let Ok(trust_store) = TrustStore::from_pem(pem.as_bytes()) else {
         return;
     };
     let intermediates: Vec<_> = intermediates.iter().map(|input| input.der.clone()).collect();
     let usage = if input.len() % 2 == 0 { Usage::Client } else { Usage::Server };
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW.unsigned_abs()));
-    match trusted.verify(&leaf.der, &intermediates, usage, now) {
-        Ok(accepted) => {
+    match trust_store.verify(&leaf.der, &intermediates, usage, now) {
+        Ok(verified_leaf) => {
             assert!(has_path(&chain), "accepted without a valid path to the CA");
             for host in ["a.example", "a.example.", "10.0.0.1", "[::1]"] {
-                let _ = accepted.check_host(host);
+                let _ = verified_leaf.check_host(host);
             }
         }
         Err(error) => {
@@ -79,11 +79,11 @@ fuzz_target!(|input: &[u8]| {
 
 fn sign(tag: u8, contents: &[u8]) -> InputCertificate {
     let (mut fields, _) = split(contents);
-    let [(signed_tag, signed), _, (BIT_STRING, &[0, number])] = fields[..] else {
+    let [(tbs_tag, tbs_certificate), _, (BIT_STRING, &[0, key_index])] = fields[..] else {
         return InputCertificate { der: join(&[(tag, contents)]).into(), signer: None };
     };
-    let signer = &KEYS[usize::from(number) % KEYS.len()];
-    let signature = [&[0], signer.sign(&join(&[(signed_tag, signed)])).as_ref()].concat();
+    let signer = &KEYS[usize::from(key_index) % KEYS.len()];
+    let signature = [&[0], signer.sign(&join(&[(tbs_tag, tbs_certificate)])).as_ref()].concat();
     fields[2].1 = &signature;
     InputCertificate { der: join(&[(tag, &join(&fields))]).into(), signer: Some(signer) }
 }
@@ -113,7 +113,7 @@ fn has_path(chain: &[InputCertificate]) -> bool {
         };
         match chain[child].signer {
             Some(signer) => signer.public_key().as_ref() == key,
-            None if KEYS.iter().any(|ours| ours.public_key().as_ref() == key) => false,
+            None if KEYS.iter().any(|key_pair| key_pair.public_key().as_ref() == key) => false,
             // A mutated key may be so weak that any signature verifies.
             None => is_in_seeds(parsed[child].tbs_certificate.as_ref()) || !is_in_seeds(key),
         }
@@ -166,18 +166,18 @@ fn mutate(der: &[u8], random: &mut impl FnMut(usize) -> usize) -> Vec<u8> {
     let (first, second) = (random(elements.len()), random(elements.len()));
     let index = if elements[first].1.len() > elements[second].1.len() { first } else { second };
     let (tag, contents) = elements[index];
-    let changed;
+    let new_contents;
     match random(64) {
         0..3 => drop(elements.remove(index)),
         3..6 => elements.insert(random(elements.len() + 1), (tag, contents)),
         6..9 => elements[index].0 ^= 1 << random(8),
         9 => {
-            changed = contents.repeat(random(8192 / (contents.len() + 1) + 1));
-            elements[index].1 = &changed;
+            new_contents = contents.repeat(random(8192 / (contents.len() + 1) + 1));
+            elements[index].1 = &new_contents;
         }
         _ => {
-            changed = mutate(contents, random);
-            elements[index].1 = &changed;
+            new_contents = mutate(contents, random);
+            elements[index].1 = &new_contents;
         }
     }
     join(&elements)

@@ -49,8 +49,8 @@ func main() {
 		go func() { exited <- instance.Run(workers, ctx) }()
 	}
 	// The constructors have requested their informers by now.
-	shared := must(factory.Build())
-	shared.SharedInformerFactory.Start(ctx.Done())
-	shared.KubeSharedInformerFactory.Start(ctx.Done())
+	controllerContext := must(factory.Build())
+	controllerContext.SharedInformerFactory.Start(ctx.Done())
+	controllerContext.KubeSharedInformerFactory.Start(ctx.Done())
 	log.Fatalf("a controller exited: %v", <-exited)
 }

@@ -264,32 +264,32 @@ mod tests {
     #[test]
     fn a_response_that_raced_with_a_write_is_not_cached() {
         let cache = Cache::default();
-        let requested = cache_key_of("a", "", 0);
-        let read = cache.begin(requested.clone());
+        let cache_key = cache_key_of("a", "", 0);
+        let read = cache.begin(cache_key.clone());
         cache.invalidate(&interval("a", ""));
         read.complete(&Bytes::from_static(b"old"));
-        assert_eq!(cache.get(&requested), CacheResult::Miss);
+        assert_eq!(cache.get(&cache_key), CacheResult::Miss);
         // A failed read is removed from the in-flight reads.
-        drop(cache.begin(requested));
+        drop(cache.begin(cache_key));
         assert!(cache.state.lock().reads.is_empty());
     }
 
     #[test]
     fn historical_reads_stay_cached_until_compacted() {
         let cache = Cache::default();
-        let past = cache_key_of("a", "", 5);
-        fill(&cache, &past);
+        let historical_read = cache_key_of("a", "", 5);
+        fill(&cache, &historical_read);
         cache.invalidate(&interval("a", ""));
-        assert!(is_cached(&cache, &past));
+        assert!(is_cached(&cache, &historical_read));
         cache.compact(5);
-        assert!(is_cached(&cache, &past));
+        assert!(is_cached(&cache, &historical_read));
         cache.compact(6);
-        assert_eq!(cache.get(&past), CacheResult::Compacted);
+        assert_eq!(cache.get(&historical_read), CacheResult::Compacted);
         assert_eq!(cache.size(), 0);
         // Reads at the current revision are unaffected.
-        let latest = cache_key_of("a", "", 0);
-        fill(&cache, &latest);
-        assert!(is_cached(&cache, &latest));
+        let latest_read = cache_key_of("a", "", 0);
+        fill(&cache, &latest_read);
+        assert!(is_cached(&cache, &latest_read));
     }
 
     #[test]

@@ -89,7 +89,7 @@ impl CallLog {
     }
 
     fn log_line(&self, side: Side, content: &str, mut fields: Vec<(&str, Value)>) {
-        let (text, name) = match side {
+        let (text, content_field) = match side {
             Side::Client => {
                 ("received payload logged as grpc.request.content field", "grpc.request.content")
             }
@@ -99,7 +99,7 @@ impl CallLog {
             ),
         };
         fields.extend([
-            (name, content.into()),
+            (content_field, content.into()),
             ("grpc.service", self.service.as_str().into()),
             ("grpc.method", self.method.as_str().into()),
         ]);

@@ -61,7 +61,8 @@ impl HttpProxy {
             "/health" => health(probe_read(&self.upstream).await),
             "/proxy/health" => health(self.check_proxy().await),
             "/proxy/metrics" => {
-                let coalesced = i64::try_from(self.watches.coalesced()).unwrap_or(i64::MAX);
+                let coalesced =
+                    i64::try_from(self.watches.coalesced_watch_count()).unwrap_or(i64::MAX);
                 self.metrics.watchers_coalescing.set(coalesced);
                 text(StatusCode::OK, CONTENT_TYPE, self.metrics.render())
             }

@@ -82,7 +82,7 @@ pub struct Members {
     upstream: Cluster,
     namespace: Namespace,
     options: MemberOptions,
-    entries: Mutex<BTreeMap<Bytes, Registration>>,
+    registrations: Mutex<BTreeMap<Bytes, Registration>>,
 }
 
 fn host_name() -> String {
@@ -92,7 +92,7 @@ fn host_name() -> String {
 impl Members {
     /// Creates a tracker with no known proxies.
     pub fn new(upstream: Cluster, namespace: Namespace, options: MemberOptions) -> Arc<Self> {
-        Arc::new(Self { upstream, namespace, options, entries: Mutex::default() })
+        Arc::new(Self { upstream, namespace, options, registrations: Mutex::default() })
     }
 
     /// Registers this proxy and watches the others, if so configured.
@@ -116,7 +116,7 @@ impl Members {
             return self.upstream.unary(path, headers, message).await;
         }
         let mut members = self
-            .entries
+            .registrations
             .lock()
             .values()
             .map(Registration::member)
@@ -154,7 +154,7 @@ impl Members {
         let lease: LeaseGrantResponse =
             self.upstream.invoke(rpc::LEASE_GRANT.path(), &grant).await?;
         let metadata = Metadata { name: host_name() };
-        let entry = Registration {
+        let registration = Registration {
             op: 0,
             addr: self.options.advertise_url.clone(),
             metadata: serde_json::to_string(&metadata)
@@ -164,7 +164,7 @@ impl Members {
         let key = format!("{}{}", self.key_prefix(), self.options.advertise_url);
         let put = PutRequest {
             key: self.namespace.key(key.as_bytes()),
-            value: serde_json::to_vec(&entry)
+            value: serde_json::to_vec(&registration)
                 .map_err(|error| Status::internal(error.to_string()))?
                 .into(),
             lease: lease.id,
@@ -222,13 +222,13 @@ impl Members {
         let range =
             RangeRequest { key: key.clone(), range_end: range_end.clone(), ..Default::default() };
         let listed: RangeResponse = self.upstream.invoke(rpc::RANGE.path(), &range).await?;
-        let entries = listed
+        let registrations = listed
             .kvs
             .iter()
             .filter_map(|pair| pair.decode().ok())
             .filter_map(|pair| Some((pair.key, parse(&pair.value)?)))
             .collect();
-        *self.entries.lock() = entries;
+        *self.registrations.lock() = registrations;
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -241,19 +241,19 @@ impl Members {
             if response.canceled {
                 return Err(Status::unavailable(response.cancel_reason));
             }
-            let mut entries = self.entries.lock();
+            let mut registrations = self.registrations.lock();
             for event in &response.events {
                 let Some(pair) = event.kv.as_ref().and_then(|pair| pair.decode().ok()) else {
                     continue;
                 };
                 match event.r#type() {
                     EventType::Put => {
-                        if let Some(entry) = parse(&pair.value) {
-                            entries.insert(pair.key, entry);
+                        if let Some(registration) = parse(&pair.value) {
+                            registrations.insert(pair.key, registration);
                         }
                     }
                     EventType::Delete => {
-                        entries.remove(&pair.key);
+                        registrations.remove(&pair.key);
                     }
                 }
             }
@@ -263,7 +263,7 @@ impl Members {
 
 fn parse(value: &[u8]) -> Option<Registration> {
     match serde_json::from_slice(value) {
-        Ok(entry) => Some(entry),
+        Ok(registration) => Some(registration),
         Err(error) => {
             tracing::warn!(%error, "unmarshal endpoint update failed");
             None
@@ -278,9 +278,9 @@ mod tests {
     #[test]
     fn registrations_use_etcds_format() {
         let text = r#"{"Op":0,"Addr":"10.0.0.1:23790","Metadata":"{\"name\":\"a\"}"}"#;
-        let entry = parse(text.as_bytes()).expect("an entry");
-        assert_eq!(serde_json::to_string(&entry).expect("JSON"), text);
-        let member = entry.member().expect("a member");
+        let registration = parse(text.as_bytes()).expect("an entry");
+        assert_eq!(serde_json::to_string(&registration).expect("JSON"), text);
+        let member = registration.member().expect("a member");
         assert_eq!(member.name, "a");
         assert_eq!(member.client_ur_ls, ["10.0.0.1:23790"]);
         assert!(parse(b"nonsense").is_none());

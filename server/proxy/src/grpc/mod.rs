@@ -89,7 +89,7 @@ enum ProxyCommand {
 /// Runs the subcommand. The arguments start with its name.
 pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let extract_options =
-        |line: CommandLine| line.command.map(|ProxyCommand::Start(options)| *options);
+        |arguments: CommandLine| arguments.command.map(|ProxyCommand::Start(options)| *options);
     command_line::run(arguments, extract_options, start)
 }
 
@@ -103,10 +103,10 @@ fn start(options: Options) -> anyhow::Result<()> {
     if options.enable_pprof {
         profiles::start();
     }
-    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(proxy(options))
+    tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(run_proxy(options))
 }
 
-async fn proxy(options: Options) -> anyhow::Result<()> {
+async fn run_proxy(options: Options) -> anyhow::Result<()> {
     let listen_tls = listen_tls(&options)?;
     let socket = bind(&options.listen_addr).await?;
     tracing::info!(address = options.listen_addr, "listening for gRPC proxy client requests");
@@ -115,11 +115,11 @@ async fn proxy(options: Options) -> anyhow::Result<()> {
         url => Some(bind_metrics(url, listen_tls.as_ref())?),
     };
     let upstream = connect(&options).await?;
-    let services = Proxy::new(&options, &upstream, listen_tls.as_ref())?;
-    services.members.start();
+    let proxy = Proxy::new(&options, &upstream, listen_tls.as_ref())?;
+    proxy.members.start();
     sync_endpoints(&upstream, options.endpoints_auto_sync_interval);
     let context = Arc::new(ConnectionContext::new(
-        services,
+        proxy,
         &ConnectionOptions {
             max_concurrent_streams: options.max_concurrent_streams,
             ping_interval_min: options.grpc_keepalive_min_time,
@@ -259,22 +259,22 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
     }
     let upstream = upstream.clone();
     tokio::spawn(async move {
-        let mut current = Vec::new();
+        let mut current_urls = Vec::new();
         loop {
             tokio::time::sleep(interval).await;
             let path = rpc::MEMBER_LIST.path();
             let request = MemberListRequest { linearizable: true };
-            let listed: Result<MemberListResponse, _> = upstream.invoke(path, &request).await;
-            match listed {
-                Ok(listed) => {
+            let member_list: Result<MemberListResponse, _> = upstream.invoke(path, &request).await;
+            match member_list {
+                Ok(member_list) => {
                     // Skip members that have not started yet, and learners, which serve few RPCs.
-                    let urls: Vec<String> = listed
+                    let urls: Vec<String> = member_list
                         .members
                         .into_iter()
                         .filter(|member| !member.name.is_empty() && !member.is_learner)
                         .flat_map(|member| member.client_ur_ls)
                         .collect();
-                    if urls.is_empty() || urls == current {
+                    if urls.is_empty() || urls == current_urls {
                         continue;
                     }
                     match upstream.replace_endpoints(&urls) {
@@ -283,7 +283,7 @@ fn sync_endpoints(upstream: &Cluster, interval: Duration) {
                                 endpoints = urls.join(","),
                                 "set etcd endpoints by autoSync"
                             );
-                            current = urls;
+                            current_urls = urls;
                         }
                         Err(error) => tracing::warn!(%error, "auto sync endpoints failed"),
                     }
@@ -332,8 +332,8 @@ impl Proxy {
         let metrics = ProxyMetrics::new();
         let watches =
             WatchProxy::new(upstream.clone(), namespace.clone(), metrics.events_coalescing.clone());
-        let advertised = options.advertise_client_url.as_str();
-        let self_client = match advertised {
+        let advertise_url = options.advertise_client_url.as_str();
+        let self_client = match advertise_url {
             "" => None,
             url => {
                 let tls = listen_tls.map(ClientTls::open).transpose();
@@ -353,7 +353,7 @@ impl Proxy {
                 upstream.clone(),
                 namespace.clone(),
                 MemberOptions {
-                    advertise_url: advertised.to_owned(),
+                    advertise_url: advertise_url.to_owned(),
                     prefix: options.resolver_prefix.clone(),
                     ttl_seconds: options.resolver_ttl,
                 },

@@ -132,7 +132,7 @@ fn parse_duration_flag(text: &str) -> anyhow::Result<Duration> {
     Ok(Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(0)))
 }
 
-fn path(text: &str) -> Option<std::path::PathBuf> {
+fn optional_path(text: &str) -> Option<std::path::PathBuf> {
     Some(text).filter(|text| !text.is_empty()).map(Into::into)
 }
 
@@ -188,10 +188,10 @@ impl Options {
             return None;
         }
         Some(TlsSettings {
-            cert_file: path(&self.cert_file),
-            key_file: path(&self.key_file),
-            trusted_ca_file: path(&self.trusted_ca_file),
-            crl_file: path(&self.client_crl_file),
+            cert_file: optional_path(&self.cert_file),
+            key_file: optional_path(&self.key_file),
+            trusted_ca_file: optional_path(&self.trusted_ca_file),
+            crl_file: optional_path(&self.client_crl_file),
             // `check` has rejected invalid versions.
             min_version: TlsVersion::parse(&self.tls_min_version).unwrap_or_default(),
             max_version: TlsVersion::parse(&self.tls_max_version).unwrap_or_default(),
@@ -205,9 +205,9 @@ impl Options {
     pub fn dial_tls(&self) -> Option<TlsSettings> {
         let has_files = [&self.cacert, &self.cert, &self.key].iter().any(|file| !file.is_empty());
         (has_files || self.insecure_skip_tls_verify).then(|| TlsSettings {
-            cert_file: path(&self.cert),
-            key_file: path(&self.key),
-            trusted_ca_file: path(&self.cacert),
+            cert_file: optional_path(&self.cert),
+            key_file: optional_path(&self.key),
+            trusted_ca_file: optional_path(&self.cacert),
             skips_verification: self.insecure_skip_tls_verify,
             ..TlsSettings::default()
         })

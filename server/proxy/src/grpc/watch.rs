@@ -143,7 +143,7 @@ struct Receiver {
     next_revision: i64,
     wants_progress: bool,
     wants_fragments: bool,
-    filters: Vec<EventType>,
+    excluded_event_types: Vec<EventType>,
     /// Notified when the cluster accepts or rejects the watch. `None` afterwards.
     create_waiter: Option<oneshot::Sender<()>>,
     last_header: Option<ResponseHeader>,
@@ -152,7 +152,7 @@ struct Receiver {
 struct ClientStream {
     responses: mpsc::Sender<Bytes>,
     /// The stream's final status, once it has one.
-    end: watch::Sender<Option<Status>>,
+    final_status: watch::Sender<Option<Status>>,
     requires_leader: bool,
     watches: Mutex<Watches>,
 }
@@ -175,9 +175,9 @@ impl ClientStream {
     }
 
     fn fail(&self, status: Status) {
-        self.end.send_if_modified(|end| {
-            let is_first = end.is_none();
-            end.get_or_insert(status);
+        self.final_status.send_if_modified(|final_status| {
+            let is_first = final_status.is_none();
+            final_status.get_or_insert(status);
             is_first
         });
     }
@@ -219,7 +219,7 @@ impl WatchProxy {
     }
 
     /// The number of client watches that share an upstream watch with another.
-    pub fn coalesced(&self) -> usize {
+    pub fn coalesced_watch_count(&self) -> usize {
         let groups: Vec<_> = self.0.groups.lock().values().cloned().collect();
         groups
             .iter()
@@ -234,21 +234,21 @@ impl WatchProxy {
     /// Serves a client's stream.
     pub fn serve(&self, headers: HeaderMap, body: RequestBody) -> Response<Body> {
         let (responses, mut queue) = mpsc::channel(QUEUED_RESPONSES_MAX);
-        let (end, mut ended) = watch::channel(None);
+        let (final_status, mut final_status_receiver) = watch::channel(None);
         let stream = Arc::new(ClientStream {
             responses,
-            end,
+            final_status,
             requires_leader: headers.get("hasleader").is_some_and(|value| value == "true"),
             watches: Mutex::default(),
         });
         let guard = StreamGuard { proxy: self.clone(), stream: Arc::clone(&stream) };
-        tokio::spawn(self.clone().read(headers, body, stream));
+        tokio::spawn(self.clone().handle_requests(headers, body, stream));
         let frames = async_stream::stream! {
             let _guard = guard;
             loop {
                 let response = tokio::select! {
                     biased;
-                    () = wait_for_end(&mut ended) => None,
+                    () = wait_for_end(&mut final_status_receiver) => None,
                     response = queue.recv() => response,
                 };
                 match response {
@@ -256,7 +256,7 @@ impl WatchProxy {
                     None => break,
                 }
             }
-            let status = ended.borrow().clone();
+            let status = final_status_receiver.borrow().clone();
             let status = status.unwrap_or_else(|| Status::ok(""));
             yield trailers(&status).map(Frame::trailers);
         };
@@ -269,7 +269,12 @@ impl WatchProxy {
 
     /// Handles a client's requests until it disconnects. Requests are handled sequentially, because clients match create
     /// responses to requests by order.
-    async fn read(self, headers: HeaderMap, body: RequestBody, stream: Arc<ClientStream>) {
+    async fn handle_requests(
+        self,
+        headers: HeaderMap,
+        body: RequestBody,
+        stream: Arc<ClientStream>,
+    ) {
         let mut requests = Requests::new(body);
         loop {
             let request = tokio::select! {
@@ -329,7 +334,7 @@ impl WatchProxy {
             next_revision: create.start_revision,
             wants_progress: create.progress_notify,
             wants_fragments: create.fragment,
-            filters: filters(&create),
+            excluded_event_types: excluded_event_types(&create),
             create_waiter: Some(sender),
             last_header: None,
         };
@@ -340,8 +345,8 @@ impl WatchProxy {
 
     fn remove_watches(&self, stream: &ClientStream) {
         let watches = std::mem::take(&mut stream.watches.lock().by_id);
-        for (watch_key, id) in watches.into_values() {
-            self.remove(&watch_key, id);
+        for (watch_key, receiver_id) in watches.into_values() {
+            self.remove(&watch_key, receiver_id);
         }
     }
 
@@ -350,31 +355,31 @@ impl WatchProxy {
     }
 
     fn add(&self, watch_key: WatchKey, receiver: Receiver, start_revision: i64) {
-        let id = self.allocate_id();
+        let receiver_id = self.allocate_id();
         let stream = Arc::clone(&receiver.stream);
-        let entry = (watch_key.clone(), id);
+        let entry = (watch_key.clone(), receiver_id);
         stream.watches.lock().by_id.insert(receiver.watch_id, entry);
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.entry(watch_key.clone()).or_default());
-        let mut locked = group.lock();
-        let broadcast = self.allocate_id();
+        let mut locked_group = group.lock();
+        let broadcast_id = self.allocate_id();
         let run_upstream =
-            self.clone().run_upstream(watch_key, Arc::clone(&group), broadcast, start_revision);
-        locked.broadcasts.push(Broadcast {
-            id: broadcast,
+            self.clone().run_upstream(watch_key, Arc::clone(&group), broadcast_id, start_revision);
+        locked_group.broadcasts.push(Broadcast {
+            id: broadcast_id,
             next_revision: start_revision,
             is_created: false,
             is_synced: false,
-            receivers: HashMap::from([(id, receiver)]),
+            receivers: HashMap::from([(receiver_id, receiver)]),
             _task: UpstreamTask(Some(tokio::spawn(run_upstream).abort_handle())),
         });
     }
 
     fn cancel(&self, watch_id: i64, stream: &Arc<ClientStream>) {
-        let Some((watch_key, id)) = stream.watches.lock().by_id.remove(&watch_id) else {
+        let Some((watch_key, receiver_id)) = stream.watches.lock().by_id.remove(&watch_id) else {
             return;
         };
-        if let Some(receiver) = self.remove(&watch_key, id) {
+        if let Some(receiver) = self.remove(&watch_key, receiver_id) {
             stream.send(&WatchResponse {
                 header: receiver.last_header,
                 watch_id,
@@ -384,12 +389,12 @@ impl WatchProxy {
         }
     }
 
-    fn remove(&self, watch_key: &WatchKey, id: u64) -> Option<Receiver> {
+    fn remove(&self, watch_key: &WatchKey, receiver_id: u64) -> Option<Receiver> {
         let mut groups = self.0.groups.lock();
         let group = Arc::clone(groups.get(watch_key)?);
-        let mut locked = group.lock();
-        let receiver = locked.remove(id);
-        if locked.broadcasts.is_empty() {
+        let mut locked_group = group.lock();
+        let receiver = locked_group.remove(receiver_id);
+        if locked_group.broadcasts.is_empty() {
             groups.remove(watch_key);
         }
         receiver
@@ -400,12 +405,13 @@ impl WatchProxy {
         self,
         watch_key: WatchKey,
         group: Arc<Mutex<BroadcastGroup>>,
-        id: u64,
+        broadcast_id: u64,
         mut start_revision: i64,
     ) {
-        while let Err(status) = self.run_upstream_once(&watch_key, &group, id, start_revision).await
+        while let Err(status) =
+            self.run_upstream_once(&watch_key, &group, broadcast_id, start_revision).await
         {
-            match group.lock().on_upstream_lost(id, &status) {
+            match group.lock().on_upstream_lost(broadcast_id, &status) {
                 Some(next_revision) => start_revision = next_revision,
                 None => break,
             }
@@ -424,7 +430,7 @@ impl WatchProxy {
         &self,
         watch_key: &WatchKey,
         group: &Mutex<BroadcastGroup>,
-        id: u64,
+        broadcast_id: u64,
         start_revision: i64,
     ) -> Result<(), Status> {
         let create = WatchCreateRequest {
@@ -443,7 +449,7 @@ impl WatchProxy {
                     self.0.namespace.strip_event(event);
                 }
             }
-            let is_needed = group.lock().dispatch(id, response, &self.0.events_coalesced);
+            let is_needed = group.lock().dispatch(broadcast_id, response, &self.0.events_coalesced);
             if !is_needed {
                 return Ok(());
             }
@@ -451,12 +457,12 @@ impl WatchProxy {
     }
 }
 
-async fn wait_for_end(ended: &mut watch::Receiver<Option<Status>>) {
+async fn wait_for_end(final_status_receiver: &mut watch::Receiver<Option<Status>>) {
     // The sender lives as long as the stream.
-    let _ = ended.wait_for(Option::is_some).await;
+    let _ = final_status_receiver.wait_for(Option::is_some).await;
 }
 
-fn filters(create: &WatchCreateRequest) -> Vec<EventType> {
+fn excluded_event_types(create: &WatchCreateRequest) -> Vec<EventType> {
     create
         .filters()
         .map(|filter| match filter {
@@ -471,12 +477,12 @@ impl BroadcastGroup {
         self.broadcasts.iter().position(|broadcast| broadcast.id == id)
     }
 
-    fn remove(&mut self, receiver: u64) -> Option<Receiver> {
+    fn remove(&mut self, receiver_id: u64) -> Option<Receiver> {
         let position = self
             .broadcasts
             .iter()
-            .position(|broadcast| broadcast.receivers.contains_key(&receiver))?;
-        let removed = self.broadcasts[position].receivers.remove(&receiver);
+            .position(|broadcast| broadcast.receivers.contains_key(&receiver_id))?;
+        let removed = self.broadcasts[position].receivers.remove(&receiver_id);
         if self.broadcasts[position].receivers.is_empty() {
             self.broadcasts.swap_remove(position);
         }
@@ -513,7 +519,12 @@ impl BroadcastGroup {
     }
 
     /// Sends a response to the receivers of a broadcast. Returns whether its upstream watch is still needed.
-    fn dispatch(&mut self, id: u64, response: WatchResponse, coalesced: &IntCounter) -> bool {
+    fn dispatch(
+        &mut self,
+        id: u64,
+        response: WatchResponse,
+        events_coalesced: &IntCounter,
+    ) -> bool {
         let Some(position) = self.position(id) else {
             return false;
         };
@@ -532,7 +543,7 @@ impl BroadcastGroup {
             }
             return false;
         }
-        self.broadcasts[position].dispatch(response, coalesced);
+        self.broadcasts[position].dispatch(response, events_coalesced);
         self.try_merge(id)
     }
 
@@ -544,23 +555,23 @@ impl BroadcastGroup {
         };
         let next_revision = self.broadcasts[position].next_revision;
         let other = self.broadcasts.iter().find(|other| {
-            let covers = other.next_revision == next_revision
+            let has_all_needed_events = other.next_revision == next_revision
                 || (other.is_synced && other.next_revision < next_revision);
-            other.id != id && other.is_created && covers
+            other.id != id && other.is_created && has_all_needed_events
         });
         let Some(other) = other.map(|other| other.id) else {
             return true;
         };
-        let moved = std::mem::take(&mut self.broadcasts[position].receivers);
+        let receivers = std::mem::take(&mut self.broadcasts[position].receivers);
         self.broadcasts.swap_remove(position);
         let other = self.position(other).expect("it was just found");
-        self.broadcasts[other].receivers.extend(moved);
+        self.broadcasts[other].receivers.extend(receivers);
         false
     }
 }
 
 impl Broadcast {
-    fn dispatch(&mut self, response: WatchResponse, coalesced: &IntCounter) {
+    fn dispatch(&mut self, response: WatchResponse, events_coalesced: &IntCounter) {
         let after_header_revision =
             response.header.as_ref().map_or(0, |header| header.revision) + 1;
         if response.created {
@@ -584,15 +595,15 @@ impl Broadcast {
         }
         let events: Vec<(i64, Event)> =
             response.events.into_iter().map(|event| (revision_of(&event), event)).collect();
-        if let Some((last, _)) = events.last() {
-            self.next_revision = self.next_revision.max(last + 1);
+        if let Some((last_revision, _)) = events.last() {
+            self.next_revision = self.next_revision.max(last_revision + 1);
         }
         self.is_synced |= self.next_revision >= after_header_revision;
         for receiver in self.receivers.values_mut() {
             receiver.send_events(response.header, &events);
         }
         let coalesced_receivers = self.receivers.len().saturating_sub(1) as u64;
-        coalesced.inc_by(coalesced_receivers);
+        events_coalesced.inc_by(coalesced_receivers);
     }
 }
 
@@ -636,12 +647,13 @@ impl Receiver {
         let matching: Vec<Event> = events
             .iter()
             .filter(|(revision, event)| {
-                *revision >= self.next_revision && !self.filters.contains(&event.r#type())
+                *revision >= self.next_revision
+                    && !self.excluded_event_types.contains(&event.r#type())
             })
             .map(|(_, event)| event.clone())
             .collect();
-        if let Some((last, _)) = events.last() {
-            self.next_revision = self.next_revision.max(last + 1);
+        if let Some((last_revision, _)) = events.last() {
+            self.next_revision = self.next_revision.max(last_revision + 1);
         }
         if matching.is_empty() {
             return;
@@ -746,7 +758,7 @@ mod tests {
 
     #[test]
     fn a_watch_is_not_merged_into_a_broadcast_that_is_still_catching_up() {
-        let coalesced = IntCounter::new("events", "help").expect("a valid name");
+        let events_coalesced = IntCounter::new("events", "help").expect("a valid name");
         let mut group = BroadcastGroup::default();
         let mut create = |id, next_revision| {
             group.broadcasts.push(Broadcast {
@@ -761,7 +773,7 @@ mod tests {
             group.dispatch(
                 id,
                 WatchResponse { header, created: true, ..Default::default() },
-                &coalesced,
+                &events_coalesced,
             )
         };
         assert!(create(1, 2));

@@ -130,17 +130,17 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
         for round in 0..rounds(arguments, group) {
             results.start_round();
             // Skip etcd in the `huge` group, whose data exceeds etcd's recommended maximum of 8 GiB.
-            let first = usize::from(group == Group::Huge);
-            for (side, server) in servers.iter().enumerate().skip(first) {
+            let skipped_servers = usize::from(group == Group::Huge);
+            for (server_index, server) in servers.iter().enumerate().skip(skipped_servers) {
                 let started = Instant::now();
                 let mut emit = |outcome: metastore_bench::rows::Outcome| {
                     let line = serde_json::json!({
                         "server": server.name, "round": round,
-                        "group": format!("{group:?}"), "row": outcome.row, "values": outcome.values,
+                        "group": format!("{group:?}"), "row": outcome.row, "values": outcome.measurement,
                     });
                     // Ignore write errors: the table does not depend on the raw results.
                     let _ = writeln!(raw_results, "{line}");
-                    results.add(side, outcome);
+                    results.add(server_index, outcome);
                 };
                 let result = measure_group(&plan, group, server, &arguments.data, &mut emit).await;
                 eprintln!(
@@ -164,11 +164,11 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
             results.format_thread_cpu()
         );
     }
-    let (checked, missed) = results.verdict();
-    println!("{} of {checked} requirements missed", missed.len());
+    let (requirement_count, missed) = results.verdict();
+    println!("{} of {requirement_count} requirements missed", missed.len());
     missed.iter().for_each(|line| println!("  {line}"));
     if let Some(page) = &arguments.page {
-        let verdict = format!("{} of {checked} requirements missed.", missed.len());
+        let verdict = format!("{} of {requirement_count} requirements missed.", missed.len());
         write_page(page, &format!("{}\n\n{tables}\n{verdict}", heading(arguments, &machine)))?;
     }
     // Exit with an error only if a measurement failed. A missed performance requirement is only reported.
@@ -176,20 +176,20 @@ async fn compare(arguments: &Arguments) -> Result<ExitCode, Box<dyn std::error::
 }
 
 fn plan(arguments: &Arguments) -> Result<Plan, String> {
-    let known = names();
+    let row_names = names();
     for only in &arguments.only {
         let prefix = format!("{only}-");
-        if !known.iter().any(|name| name == only || name.starts_with(&prefix)) {
-            return Err(format!("unknown row {only}; valid rows: {}", known.join(", ")));
+        if !row_names.iter().any(|name| name == only || name.starts_with(&prefix)) {
+            return Err(format!("unknown row {only}; valid rows: {}", row_names.join(", ")));
         }
     }
-    let seconds = if arguments.quick || arguments.short { 2.0 } else { 5.0 };
-    let keys = if arguments.quick { 200_000 } else { 1_000_000 };
+    let default_seconds = if arguments.quick || arguments.short { 2.0 } else { 5.0 };
+    let default_keys = if arguments.quick { 200_000 } else { 1_000_000 };
     Ok(Plan {
         only: arguments.only.clone(),
         quick: arguments.quick,
-        duration: Duration::from_secs_f64(arguments.seconds.unwrap_or(seconds)),
-        large_keys: arguments.keys.unwrap_or(keys),
+        duration: Duration::from_secs_f64(arguments.seconds.unwrap_or(default_seconds)),
+        large_keys: arguments.keys.unwrap_or(default_keys),
         benchmark_tool: arguments.etcd_benchmark.clone(),
         benchmark_calls: if arguments.short { 30_000 } else { 100_000 },
     })
@@ -236,12 +236,12 @@ fn describe_machine(data: &Path) -> Result<String, std::io::Error> {
     let cpu = read_proc_field("/proc/cpuinfo", "model name");
     let memory = read_proc_field("/proc/meminfo", "MemTotal");
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let sync = median_fsync_latency(data)?;
+    let fsync_latency = median_fsync_latency(data)?;
     Ok(format!(
         "Machine: {cores} cores ({cpu}) shared by the servers and the load generator, memory \
          {memory}, Linux {}, one disk; write and fdatasync of 4 KiB: median {} µs.",
         kernel.trim(),
-        sync.as_micros()
+        fsync_latency.as_micros()
     ))
 }
 

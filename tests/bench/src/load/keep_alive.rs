@@ -16,7 +16,7 @@ const TTL_SECONDS: i64 = 3600;
 /// Grants the leases, opens the streams, and starts the clients.
 pub async fn spawn(
     options: &LoadOptions,
-    shared: &Arc<RunState>,
+    run_state: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let mut connections = connect(options, options.clients).await?;
@@ -29,7 +29,7 @@ pub async fn spawn(
         let request = frame(&LeaseKeepAliveRequest { id: granted.id });
         let stream =
             connection.stream("etcdserverpb.Lease/LeaseKeepAlive", request.clone()).await?;
-        tasks.spawn(keep_alive(stream, request, Arc::clone(shared)));
+        tasks.spawn(keep_alive(stream, request, Arc::clone(run_state)));
     }
     Ok(())
 }
@@ -37,24 +37,24 @@ pub async fn spawn(
 async fn keep_alive(
     mut stream: BidiStream,
     request: bytes::Bytes,
-    shared: Arc<RunState>,
+    run_state: Arc<RunState>,
 ) -> Recorder {
-    let mut recorder = Recorder::new(&shared);
+    let mut recorder = Recorder::new(&run_state);
     // The first request was sent when the stream was opened.
     let mut started = Instant::now();
-    while !shared.is_stopped() {
+    while !run_state.is_stopped() {
         let mut responded = false;
-        let mut alive = false;
+        let mut lease_exists = false;
         let received = stream
             .receive(|message| {
                 responded = true;
                 // An unknown lease gets a TTL of 0.
-                alive = wire::varint_field(message, 3).cast_signed() > 0;
+                lease_exists = wire::varint_field(message, 3).cast_signed() > 0;
             })
             .await;
-        let sent = match received {
+        let result = match received {
             Ok(true) if !responded => continue,
-            Ok(true) if alive => {
+            Ok(true) if lease_exists => {
                 recorder.record_success(1, started);
                 started = Instant::now();
                 stream.send(request.clone())
@@ -63,7 +63,7 @@ async fn keep_alive(
             Ok(false) => Err(CallError::Unexpected("the stream ended".to_owned())),
             Err(error) => Err(error),
         };
-        if let Err(error) = sent {
+        if let Err(error) = result {
             recorder.record_failure(&error);
             break;
         }

@@ -194,20 +194,20 @@ pub async fn run_until(
     options: &LoadOptions,
     end: impl Future<Output = ()>,
 ) -> Result<LoadReport, CallError> {
-    let shared = Arc::new(RunState::default());
+    let run_state = Arc::new(RunState::default());
     let mut tasks = JoinSet::new();
     match options.operation {
-        Operation::Watch => watch::spawn(options, &shared, &mut tasks).await?,
-        Operation::KeepAlive => keep_alive::spawn(options, &shared, &mut tasks).await?,
-        _ => spawn_workers(options, &shared, &mut tasks).await?,
+        Operation::Watch => watch::spawn(options, &run_state, &mut tasks).await?,
+        Operation::KeepAlive => keep_alive::spawn(options, &run_state, &mut tasks).await?,
+        _ => spawn_workers(options, &run_state, &mut tasks).await?,
     }
     if options.operation != Operation::Fill {
         sleep(Duration::from_secs_f64(options.warm_up)).await;
     }
 
     let before = Sample::take(&options.server_pids);
-    shared.start_measuring();
-    let mut total = Recorder::new(&shared);
+    run_state.start_measuring();
+    let mut total = Recorder::new(&run_state);
     let all_done = async {
         while let Some(recorder) = tasks.join_next().await {
             total.merge(recorder.expect("a client does not panic"));
@@ -218,7 +218,7 @@ pub async fn run_until(
         () = all_done => {}
     }
     let usage = Sample::take(&options.server_pids).since(&before);
-    shared.stop();
+    run_state.stop();
     let stragglers = async {
         while let Some(recorder) = tasks.join_next().await {
             total.merge(recorder.expect("a client does not panic"));
@@ -244,24 +244,28 @@ async fn connect(options: &LoadOptions, count: usize) -> Result<Vec<Connection>,
 
 async fn spawn_workers(
     options: &LoadOptions,
-    shared: &Arc<RunState>,
+    run_state: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let connections = connect(options, options.clients).await?;
     let started = Instant::now();
     for client in 0..options.clients {
         let connection = connections[client % connections.len()].clone();
-        let worker = Worker::new(options, client, connection, shared);
+        let worker = Worker::new(options, client, connection, run_state);
         let schedule = Schedule::new(options, client, started);
-        tasks.spawn(run_client(worker, schedule, Arc::clone(shared)));
+        tasks.spawn(run_client(worker, schedule, Arc::clone(run_state)));
     }
     Ok(())
 }
 
-async fn run_client(mut worker: Worker, mut schedule: Schedule, shared: Arc<RunState>) -> Recorder {
-    let mut recorder = Recorder::new(&shared);
+async fn run_client(
+    mut worker: Worker,
+    mut schedule: Schedule,
+    run_state: Arc<RunState>,
+) -> Recorder {
+    let mut recorder = Recorder::new(&run_state);
     let mut consecutive_errors = 0;
-    while !shared.is_stopped() {
+    while !run_state.is_stopped() {
         let started = schedule.next().await;
         match worker.step(&mut recorder).await {
             Ok(0) => break,
@@ -327,8 +331,8 @@ fn report(options: &LoadOptions, total: &Recorder, usage: &Usage) -> LoadReport 
         errors: total.errors,
         first_error: total.first_error.clone(),
         conflicts: total.conflicts,
-        client_cpu_us: per_operation(usage.client),
-        server_cpu_us: per_operation(usage.servers),
+        client_cpu_us: per_operation(usage.client_cpu),
+        server_cpu_us: per_operation(usage.server_cpu),
         background_cpu_share: usage.background_cpu_share,
         threads_us: usage
             .threads

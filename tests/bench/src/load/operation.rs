@@ -32,7 +32,7 @@ const TXN_READ_SHARE: f64 = 0.8;
 pub struct Worker {
     options: LoadOptions,
     connection: Connection,
-    shared: Arc<RunState>,
+    run_state: Arc<RunState>,
     random: StdRng,
     put: Uri,
     range: Uri,
@@ -53,7 +53,7 @@ impl Worker {
         options: &LoadOptions,
         client: usize,
         connection: Connection,
-        shared: &Arc<RunState>,
+        run_state: &Arc<RunState>,
     ) -> Self {
         let keys = &options.keys;
         let serializable = options.operation == Operation::GetSerializable;
@@ -73,7 +73,7 @@ impl Worker {
             put_body: Template::put(keys, options.value_bytes),
             get_body: Template::get(keys, serializable),
             connection,
-            shared: Arc::clone(shared),
+            run_state: Arc::clone(run_state),
             random: StdRng::from_os_rng(),
             list_cursor: (0, 0),
             cas_keys,
@@ -94,8 +94,9 @@ impl Worker {
             Operation::List => self.list().await,
             Operation::Page => self.read_page(0).await,
             Operation::PageRandom => {
-                let keys = self.options.keys.count;
-                let first = self.random.random_range(0..keys - self.options.page.min(keys - 1));
+                let key_count = self.options.keys.count;
+                let first =
+                    self.random.random_range(0..key_count - self.options.page.min(key_count - 1));
                 self.read_page(first).await
             }
             Operation::Count => self.count().await,
@@ -126,7 +127,7 @@ impl Worker {
     }
 
     async fn fill(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
+        let first = self.run_state.next_key.fetch_add(self.options.batch, Relaxed);
         let end = (first + self.options.batch).min(self.options.keys.count);
         if first >= end {
             return Ok(0);
@@ -136,18 +137,18 @@ impl Worker {
         } else {
             let success = (first..end).map(|number| self.put_operation(number));
             let success = success.collect();
-            self.execute(success).await?;
+            self.send_txn(success).await?;
         }
         Ok(end - first)
     }
 
     /// Puts the next `batch` keys, wrapping around.
     async fn put_batch(&mut self) -> Result<u64, CallError> {
-        let first = self.shared.next_key.fetch_add(self.options.batch, Relaxed);
-        let (count, keys) = (self.options.batch, self.options.keys.count);
-        let success = (first..first + count).map(|number| self.put_operation(number % keys));
+        let first = self.run_state.next_key.fetch_add(self.options.batch, Relaxed);
+        let (count, key_count) = (self.options.batch, self.options.keys.count);
+        let success = (first..first + count).map(|number| self.put_operation(number % key_count));
         let success = success.collect();
-        self.execute(success).await?;
+        self.send_txn(success).await?;
         Ok(1)
     }
 
@@ -159,11 +160,11 @@ impl Worker {
         } else {
             self.put_operation(key)
         };
-        self.execute(vec![operation]).await?;
+        self.send_txn(vec![operation]).await?;
         Ok(1)
     }
 
-    async fn execute(&mut self, success: Vec<RequestOp>) -> Result<(), CallError> {
+    async fn send_txn(&mut self, success: Vec<RequestOp>) -> Result<(), CallError> {
         let request = TxnRequest { success, ..Default::default() };
         self.connection.call(&self.txn, frame(&request)).await?;
         Ok(())
@@ -186,7 +187,7 @@ impl Worker {
         };
         let method = &self.range_stream;
         let bytes = self.connection.call_streaming(method, frame(&request)).await?;
-        self.expect_bytes(self.options.keys.count, bytes)?;
+        self.check_response_size(self.options.keys.count, bytes)?;
         Ok(self.options.keys.count)
     }
 
@@ -194,7 +195,7 @@ impl Worker {
         let key = self.choose_key();
         let body = self.get_body.fill(key, &mut self.random);
         let response = self.connection.call(&self.range, body).await?;
-        self.expect_bytes(1, response.len())?;
+        self.check_response_size(1, response.len())?;
         Ok(1)
     }
 
@@ -202,14 +203,14 @@ impl Worker {
     async fn compare_and_swap(&mut self, recorder: &mut Recorder) -> Result<u64, CallError> {
         let index = self.next_cas_index % self.cas_keys.len();
         self.next_cas_index += 1;
-        let (key, expected) = self.cas_keys[index].clone();
+        let (key, expected_revision) = self.cas_keys[index].clone();
         let value = Bytes::from_static(random_value(self.options.value_bytes, &mut self.random));
         let request = TxnRequest {
             compare: vec![Compare {
                 result: CompareResult::Equal.into(),
                 target: CompareTarget::Mod.into(),
                 key: key.clone(),
-                target_union: Some(TargetUnion::ModRevision(expected)),
+                target_union: Some(TargetUnion::ModRevision(expected_revision)),
                 ..Default::default()
             }],
             success: vec![put_operation(key.clone(), value)],
@@ -230,7 +231,10 @@ impl Worker {
         let (first, revision) = self.list_cursor;
         let request = self.page_request(first, revision);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.options.page.min(self.options.keys.count - first), response.len())?;
+        self.check_response_size(
+            self.options.page.min(self.options.keys.count - first),
+            response.len(),
+        )?;
         let next = first + self.options.page;
         self.list_cursor = match revision {
             _ if next >= self.options.keys.count => (0, 0),
@@ -243,7 +247,10 @@ impl Worker {
     async fn read_page(&mut self, first: u64) -> Result<u64, CallError> {
         let request = self.page_request(first, 0);
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.expect_bytes(self.options.page.min(self.options.keys.count - first), response.len())?;
+        self.check_response_size(
+            self.options.page.min(self.options.keys.count - first),
+            response.len(),
+        )?;
         Ok(1)
     }
 
@@ -279,13 +286,13 @@ impl Worker {
         match self.options.key_order {
             KeyOrder::Random => self.random.random_range(0..self.options.keys.count),
             KeyOrder::Sequential => {
-                self.shared.next_key.fetch_add(1, Relaxed) % self.options.keys.count
+                self.run_state.next_key.fetch_add(1, Relaxed) % self.options.keys.count
             }
         }
     }
 
     /// Checks that a response is large enough to hold the expected number of values.
-    fn expect_bytes(&self, values: u64, bytes: usize) -> Result<(), CallError> {
+    fn check_response_size(&self, values: u64, bytes: usize) -> Result<(), CallError> {
         let min_bytes =
             usize::try_from(values).unwrap_or(usize::MAX).saturating_mul(self.options.value_bytes);
         if bytes < min_bytes {

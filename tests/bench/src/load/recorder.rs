@@ -49,7 +49,7 @@ impl RunState {
 
 /// The counters of one client, or the total of all.
 pub struct Recorder {
-    shared: Arc<RunState>,
+    run_state: Arc<RunState>,
     histogram: Histogram<u64>,
     /// Operations completed during the measurement.
     pub operations: u64,
@@ -62,10 +62,10 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    /// Creates a recorder that counts while `shared` is measuring.
-    pub fn new(shared: &Arc<RunState>) -> Self {
+    /// Creates a recorder that counts while `run_state` is measuring.
+    pub fn new(run_state: &Arc<RunState>) -> Self {
         Self {
-            shared: Arc::clone(shared),
+            run_state: Arc::clone(run_state),
             histogram: Histogram::new_with_max(LATENCY_MAX_US, SIGNIFICANT_DIGITS)
                 .expect("the bounds are constants"),
             operations: 0,
@@ -83,14 +83,14 @@ impl Recorder {
 
     /// Counts operations without recording a latency.
     pub fn count(&mut self, operations: u64) {
-        if self.shared.measuring.load(Relaxed) {
+        if self.run_state.measuring.load(Relaxed) {
             self.operations += operations;
         }
     }
 
     /// Records a latency without counting an operation.
     pub fn record_latency(&mut self, nanoseconds: u64) {
-        if self.shared.measuring.load(Relaxed) {
+        if self.run_state.measuring.load(Relaxed) {
             self.histogram.saturating_record(nanoseconds / 1000);
         }
     }
@@ -128,15 +128,15 @@ mod tests {
 
     #[test]
     fn only_calls_completed_during_the_measurement_count() {
-        let shared = Arc::new(RunState::default());
-        let mut recorder = Recorder::new(&shared);
+        let run_state = Arc::new(RunState::default());
+        let mut recorder = Recorder::new(&run_state);
         let started = Instant::now() - Duration::from_millis(20);
         recorder.record_success(1, started);
-        shared.start_measuring();
+        run_state.start_measuring();
         recorder.record_success(2, started);
-        shared.stop();
+        run_state.stop();
         recorder.record_success(4, started);
-        let mut total = Recorder::new(&shared);
+        let mut total = Recorder::new(&run_state);
         total.merge(recorder);
         assert_eq!(total.operations, 2);
         assert!(total.latency_us(0.5) >= 20_000, "{}", total.latency_us(0.5));

@@ -26,31 +26,31 @@ const LATENCY_SAMPLE_INTERVAL: u64 = 64;
 
 /// State that the writers and the watchers of a run share.
 struct FanOut {
-    shared: Arc<RunState>,
+    run_state: Arc<RunState>,
     epoch: Instant,
     watchers: u64,
     /// Watchers that the server has confirmed.
-    created: AtomicUsize,
+    created_watchers: AtomicUsize,
     all_created: Notify,
     /// Events received across all watchers.
-    delivered: AtomicU64,
-    /// One permit per put that may be sent. A permit is returned each time `delivered` grows by the number of watchers.
+    delivered_events: AtomicU64,
+    /// One permit per put that may be sent. A permit is returned each time `delivered_events` grows by the number of watchers.
     window: Semaphore,
 }
 
 /// Opens the streams, waits until all watchers are created, and starts the writers.
 pub async fn spawn(
     options: &LoadOptions,
-    shared: &Arc<RunState>,
+    run_state: &Arc<RunState>,
     tasks: &mut JoinSet<Recorder>,
 ) -> Result<(), CallError> {
     let fan_out = Arc::new(FanOut {
-        shared: Arc::clone(shared),
+        run_state: Arc::clone(run_state),
         epoch: Instant::now(),
         watchers: options.watchers as u64,
-        created: AtomicUsize::new(0),
+        created_watchers: AtomicUsize::new(0),
         all_created: Notify::new(),
-        delivered: AtomicU64::new(0),
+        delivered_events: AtomicU64::new(0),
         window: Semaphore::new(options.clients),
     });
     let keys = KeySpace { prefix: PREFIX.to_owned(), count: options.keys.count };
@@ -75,7 +75,7 @@ pub async fn spawn(
     }
     tokio::select! {
         () = fan_out.all_created.notified() => {}
-        () = shared.wait_for_stop() => {}
+        () = run_state.wait_for_stop() => {}
     }
     // The writers only use the first endpoint, which is the leader.
     let mut writer_options = options.clone();
@@ -95,7 +95,7 @@ async fn write(
     keys: KeySpace,
     fan_out: Arc<FanOut>,
 ) -> Recorder {
-    let mut recorder = Recorder::new(&fan_out.shared);
+    let mut recorder = Recorder::new(&fan_out.run_state);
     let method = connection.endpoint().method("etcdserverpb.KV/Put");
     let mut random = StdRng::from_os_rng();
     loop {
@@ -103,9 +103,9 @@ async fn write(
             permit = fan_out.window.acquire() => {
                 permit.expect("the window is never closed").forget();
             }
-            () = fan_out.shared.wait_for_stop() => return recorder,
+            () = fan_out.run_state.wait_for_stop() => return recorder,
         }
-        let number = fan_out.shared.next_key.fetch_add(1, Relaxed) % keys.count;
+        let number = fan_out.run_state.next_key.fetch_add(1, Relaxed) % keys.count;
         let body = template.fill_with_timestamp(number, fan_out.now(), &mut random);
         if let Err(error) = connection.call(&method, body).await {
             recorder.record_failure(&error);
@@ -115,9 +115,9 @@ async fn write(
 }
 
 async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
-    let mut recorder = Recorder::new(&fan_out.shared);
+    let mut recorder = Recorder::new(&fan_out.run_state);
     let mut total_events = 0;
-    let stopped = fan_out.shared.wait_for_stop();
+    let stopped = fan_out.run_state.wait_for_stop();
     tokio::pin!(stopped);
     loop {
         let mut events = 0;
@@ -153,7 +153,7 @@ async fn watch(mut stream: BidiStream, fan_out: Arc<FanOut>) -> Recorder {
         };
         recorder.record_failure(&failure);
         // Stop the run, or the writers would wait forever for this stream's events.
-        fan_out.shared.stop();
+        fan_out.run_state.stop();
         return recorder;
     }
 }
@@ -165,10 +165,10 @@ impl FanOut {
     }
 
     fn record_delivery(&self, events: u64, created: usize) {
-        let before = self.delivered.fetch_add(events, Relaxed);
+        let before = self.delivered_events.fetch_add(events, Relaxed);
         let puts_delivered = (before + events) / self.watchers - before / self.watchers;
         self.window.add_permits(usize::try_from(puts_delivered).unwrap_or(0));
-        let total_created = self.created.fetch_add(created, Relaxed) + created;
+        let total_created = self.created_watchers.fetch_add(created, Relaxed) + created;
         if created > 0 && total_created as u64 >= self.watchers {
             self.all_created.notify_one();
         }

@@ -97,20 +97,20 @@ func (e *Etcd) supervise(log io.Reader) {
 	defer close(e.exited)
 	defer close(e.err)
 	markReady := sync.OnceFunc(func() { close(e.ready) })
-	var last string
+	var lastLine string
 	for lines := bufio.NewScanner(log); lines.Scan(); {
-		if last = lines.Text(); strings.Contains(last, "ready to serve client requests") {
+		if lastLine = lines.Text(); strings.Contains(lastLine, "ready to serve client requests") {
 			markReady()
 		}
 	}
 	status := e.process.Wait()
 	switch {
 	case e.closed.Load():
-	case strings.Contains(last, syscall.EADDRINUSE.Error()):
+	case strings.Contains(lastLine, syscall.EADDRINUSE.Error()):
 		// The tests retry with other ports when they get this error.
 		e.err <- syscall.EADDRINUSE
 	default:
-		e.err <- fmt.Errorf("the server exited (%v): %s", status, last)
+		e.err <- fmt.Errorf("the server exited (%v): %s", status, lastLine)
 	}
 }
 
