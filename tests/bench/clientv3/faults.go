@@ -68,7 +68,7 @@ func (e *endurance) injectFaults() {
 			start := time.Now()
 			fault.inject()
 			e.waitHealthy()
-			// The phase includes the time that clients take to reconnect.
+			// The recorded time window includes the time that clients take to reconnect.
 			e.sleep(5 * time.Second)
 			must(fmt.Fprintln(faultWindows, start.UnixNano(), time.Now().UnixNano(), fault.name))
 		}

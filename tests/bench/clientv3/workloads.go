@@ -339,7 +339,7 @@ func gigabyte(c *cluster, keys int) {
 	})
 }
 
-// churn ages a store as Kubernetes does. Each round rewrites all Leases, replaces the oldest Events, and compacts the
+// churn ages a store as Kubernetes does. Each round rewrites all Leases, replaces the oldest Events, and compacts up to the
 // previous round.
 func churn(c *cluster, rounds int) {
 	const nodes, eventsPerRound, eventLifetime = 2000, 500, 10

@@ -17,7 +17,7 @@ const NOISE_SHARE: f64 = 0.1;
 
 const NEW_PAGE: &str = "# Performance\n\n";
 
-/// All results. Side 0 is etcd and side 1 is MetaStore, each with one list of outcomes per round.
+/// All results. Server 0 is etcd and server 1 is MetaStore, each with one list of outcomes per round.
 #[derive(Default)]
 pub struct Results {
     by_server: [Vec<Vec<Outcome>>; 2],

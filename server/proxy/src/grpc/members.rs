@@ -278,13 +278,13 @@ mod tests {
     #[test]
     fn registrations_use_etcds_format() {
         let text = r#"{"Op":0,"Addr":"10.0.0.1:23790","Metadata":"{\"name\":\"a\"}"}"#;
-        let registration = parse(text.as_bytes()).expect("an entry");
+        let registration = parse(text.as_bytes()).expect("a registration");
         assert_eq!(serde_json::to_string(&registration).expect("JSON"), text);
         let member = registration.member().expect("a member");
         assert_eq!(member.name, "a");
         assert_eq!(member.client_ur_ls, ["10.0.0.1:23790"]);
         assert!(parse(b"nonsense").is_none());
-        let without_metadata = parse(br#"{"Addr":"a"}"#).expect("an entry");
+        let without_metadata = parse(br#"{"Addr":"a"}"#).expect("a registration");
         assert!(without_metadata.member().is_err());
     }
 }

@@ -191,7 +191,7 @@ mod tests {
             success: vec![RequestOp { request: Some(request_op::Request::RequestTxn(nested)) }],
             failure: Vec::new(),
         };
-        namespace.prefix_txn(&mut request).expect("keys");
+        namespace.prefix_txn(&mut request).expect("no key is empty");
         assert_eq!(request.compare[0].key, "ns/a");
         assert_eq!(request.compare[0].range_end, "ns0");
         let Some(request_op::Request::RequestTxn(nested)) = &request.success[0].request else {

@@ -53,8 +53,7 @@ impl UpstreamKv {
     ///
     /// # Errors
     /// The cluster's status, `Unavailable` if the cluster is unreachable, or `Unknown` if no member has reached the
-    /// highest
-    /// revision returned so far. Return the status to the client.
+    /// highest revision returned so far. Return the status to the client.
     pub async fn range(
         &self,
         headers: &HeaderMap,
