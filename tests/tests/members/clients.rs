@@ -33,7 +33,7 @@ fn run(mut command: Command, input: &str, timeout: Duration) -> String {
     child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let out = read_in_background(child.stdout.take().unwrap());
     let err = read_in_background(child.stderr.take().unwrap());
-    let status = wait(&mut child, timeout);
+    let status = wait_or_kill(&mut child, timeout);
     format!("{}{}[{status}]", out.join().unwrap(), err.join().unwrap())
 }
 
@@ -41,7 +41,7 @@ fn read_in_background(pipe: impl Read + Send + 'static) -> std::thread::JoinHand
     std::thread::spawn(move || std::io::read_to_string(pipe).unwrap_or_default())
 }
 
-fn wait(child: &mut Child, timeout: Duration) -> String {
+fn wait_or_kill(child: &mut Child, timeout: Duration) -> String {
     let start = Instant::now();
     loop {
         if let Some(status) = child.try_wait().unwrap() {
@@ -237,13 +237,13 @@ const COMMANDS: &[(&str, &str)] = &[
 ];
 
 async fn assert_same_output(oracle: Member, member: Member, commands: &[(&str, &str)]) {
-    let mut expected = Etcdctl::new(&oracle).await;
-    let mut actual = Etcdctl::new(&member).await;
+    let mut oracle_etcdctl = Etcdctl::new(&oracle).await;
+    let mut member_etcdctl = Etcdctl::new(&member).await;
     let mut report = String::new();
     for (line, input) in commands {
-        let (expected, actual) = (expected.run(line, input), actual.run(line, input));
+        let (expected, actual) = (oracle_etcdctl.run(line, input), member_etcdctl.run(line, input));
         let comparable = |text: &str| match line.split(' ').next() {
-            Some("endpoint") if line.contains("status") => status_fields(text),
+            Some("endpoint") if line.contains("status") => normalize_status(text),
             // etcd returns a lease's keys in Go map order.
             Some("lease") if line.contains("--keys") => {
                 let mut words: Vec<_> = text.split([' ', ',', '[', ']', '(', ')']).collect();
@@ -367,7 +367,7 @@ async fn etcdctl_auth_output_matches_etcd() {
 
 /// Keeps all field names of a status, but only the values that must be equal in etcd and MetaStore.
 /// The patterns omit the first letter, whose case varies.
-fn status_fields(text: &str) -> String {
+fn normalize_status(text: &str) -> String {
     text.split([',', '\n'])
         .filter(|field| !field.contains("downgradeInfo"))
         .map(|field| match field.split_once(':') {
@@ -558,16 +558,16 @@ async fn etcdctl_changes_the_membership() {
     let mut cluster = Cluster::start(server_under_test(), 1).await;
     let endpoint = cluster.members[0].endpoint();
     let (_, id) = cluster.add_member(true).await;
-    let hex = format!("{id:x}");
+    let hex_id = format!("{id:x}");
     let output = run_etcdctl(&endpoint, &["member", "list"]);
     assert_eq!(output.lines().filter(|line| line.ends_with("true")).count(), 1, "{output}");
     eventually("the learner is promoted", Duration::from_secs(30), || async {
-        let output = run_etcdctl(&endpoint, &["member", "promote", &hex]);
+        let output = run_etcdctl(&endpoint, &["member", "promote", &hex_id]);
         if output.contains("promoted in cluster") { Ok(()) } else { Err(output) }
     })
     .await;
     eventually("the member is removed", Duration::from_secs(30), || async {
-        let output = run_etcdctl(&endpoint, &["member", "remove", &hex]);
+        let output = run_etcdctl(&endpoint, &["member", "remove", &hex_id]);
         if output.contains("removed from cluster") { Ok(()) } else { Err(output) }
     })
     .await;
@@ -609,7 +609,7 @@ async fn run_go_check(
         block_in_place(|| out.read_line(&mut String::new())).unwrap();
         on_ready().await;
     }
-    let status = block_in_place(|| wait(&mut child, CLIENT_TIMEOUT + duration));
+    let status = block_in_place(|| wait_or_kill(&mut child, CLIENT_TIMEOUT + duration));
     let mut text = String::new();
     let _ = out.read_to_string(&mut text);
     let _ = err.read_to_string(&mut text);

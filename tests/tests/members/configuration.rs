@@ -88,7 +88,7 @@ fn extract_error(stderr: &str) -> String {
 }
 
 #[track_caller]
-fn check(cases: &[Case<'_>]) {
+fn assert_same_rejections(cases: &[Case<'_>]) {
     let mut differences = Vec::new();
     for case in cases {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -110,7 +110,7 @@ fn flag_cases<'a>(cases: &'a [&'a [&'a str]]) -> Vec<Case<'a>> {
 #[test]
 #[ignore = "needs external tools"]
 fn command_line_syntax_errors_match_etcd() {
-    check(&flag_cases(&[
+    assert_same_rejections(&flag_cases(&[
         &["--nmae=a"],
         &["serve"],
         &["--pre-vote", "false"],
@@ -142,7 +142,7 @@ fn command_line_syntax_errors_match_etcd() {
 #[test]
 #[ignore = "needs external tools"]
 fn validation_errors_match_etcd() {
-    check(&flag_cases(&[
+    assert_same_rejections(&flag_cases(&[
         &["--listen-client-urls=http://127.0.0.1:2379"],
         &["--listen-peer-urls=http://example.com:2380"],
         &["--listen-metrics-urls=http://example.com:1"],
@@ -180,8 +180,8 @@ fn initial_cluster_errors_match_etcd() {
     let listen =
         ["--listen-peer-urls=http://127.0.0.1:0", "--listen-client-urls=http://127.0.0.1:0"];
     let advertise = "--advertise-client-urls=http://127.0.0.1:1";
-    let with_listeners = |more: &[&'static str]| {
-        listen.iter().chain([&advertise]).chain(more).copied().collect::<Vec<_>>()
+    let with_listeners = |extra_flags: &[&'static str]| {
+        listen.iter().chain([&advertise]).chain(extra_flags).copied().collect::<Vec<_>>()
     };
     let cases = [
         with_listeners(&["--name=b", "--initial-cluster=a=http://localhost:2380"]),
@@ -200,13 +200,13 @@ fn initial_cluster_errors_match_etcd() {
         with_listeners(&["--initial-cluster-state=existing", "--initial-cluster=a=http://x:1"]),
     ];
     let cases: Vec<&[&str]> = cases.iter().map(Vec::as_slice).collect();
-    check(&flag_cases(&cases));
+    assert_same_rejections(&flag_cases(&cases));
 }
 
 #[test]
 #[ignore = "needs external tools"]
 fn environment_errors_match_etcd() {
-    check(&[
+    assert_same_rejections(&[
         Case { environment: &[("ETCD_NAME", "x")], arguments: &["--name=a"], file: None },
         Case { environment: &[("ETCD_ELECTION_TIMEOUT", "soon")], arguments: &[], file: None },
         Case { environment: &[("ETCD_FEATURE_GATES", "x")], arguments: &[], file: None },
@@ -249,5 +249,5 @@ fn config_file_errors_match_etcd() {
         .iter()
         .map(|file| Case { environment: &[], arguments: &[], file: Some(file) })
         .collect();
-    check(&cases);
+    assert_same_rejections(&cases);
 }

@@ -89,15 +89,16 @@ async fn run_with_latency(round_trip: Duration, flags: &[&str], elections_max: u
     let elections = raft_term(leader).await - first_term;
     let median =
         |latencies: &[Duration]| latencies.get(latencies.len() / 2).copied().unwrap_or(DURATION);
-    let (put, read) = (median(&puts), median(&reads));
+    let (put_latency, read_latency) = (median(&puts), median(&reads));
     let row = format!("{} between members", milliseconds(round_trip));
     report(format!("{row}, new leaders in {DURATION:?}"), elections);
-    report(format!("{row}, put"), milliseconds(put));
-    report(format!("{row}, linearizable read"), milliseconds(read));
+    report(format!("{row}, put"), milliseconds(put_latency));
+    report(format!("{row}, linearizable read"), milliseconds(read_latency));
     assert!(elections <= threshold(0, elections_max), "{elections} elections");
     assert!(
-        put.max(read) < threshold(round_trip * 6 / 5, scaled_timeout(2 * round_trip)),
-        "{put:?}, {read:?}"
+        put_latency.max(read_latency)
+            < threshold(round_trip * 6 / 5, scaled_timeout(2 * round_trip)),
+        "{put_latency:?}, {read_latency:?}"
     );
 }
 
@@ -131,24 +132,27 @@ async fn slow_disks_only_add_latency() {
             client.put("key", "value")
         })
         .await;
-        let put = puts[puts.len() / 2];
-        report(format!("{row}, put"), milliseconds(put));
+        let put_latency = puts[puts.len() / 2];
+        report(format!("{row}, put"), milliseconds(put_latency));
 
-        let other = cluster.members[(leader + 1) % 3].client();
+        let survivor_client = cluster.members[(leader + 1) % 3].client();
         cluster.members[leader].kill();
-        let killed = Instant::now();
+        let killed_at = Instant::now();
         eventually("another member is elected", Duration::from_secs(20), || async {
-            let puts = (0..32).map(|number| other.put(format!("{number}"), "value"));
+            let puts = (0..32).map(|number| survivor_client.put(format!("{number}"), "value"));
             let responses: Result<Vec<_>, _> = join_all(puts).await.into_iter().collect();
             responses.map_err(|error| error.to_string())
         })
         .await;
-        let recovery_time = killed.elapsed();
+        let recovery_time = killed_at.elapsed();
         report(
             format!("{row}, first puts after the leader is killed"),
             milliseconds(recovery_time),
         );
-        assert!(put < threshold(DELAY * 6 / 5, scaled_timeout(4 * DELAY)), "{put:?}");
+        assert!(
+            put_latency < threshold(DELAY * 6 / 5, scaled_timeout(4 * DELAY)),
+            "{put_latency:?}"
+        );
     })
     .await;
 }

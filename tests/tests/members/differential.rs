@@ -90,19 +90,19 @@ impl Stores {
     /// loses that key. etcd then omits the key from HashKV, and exits when the key is read.
     async fn check_for_etcd_crash(&mut self) {
         let oracle = &mut self.members[0];
-        let all = pb::RangeRequest {
+        let range_all = pb::RangeRequest {
             key: b"\0".to_vec().into(),
             range_end: b"\0".to_vec().into(),
             ..Default::default()
         };
-        if oracle.client().kv.clone().range(all).await.is_err() {
+        if oracle.client().kv.clone().range(range_all).await.is_err() {
             // The connection closes slightly before the process exits.
-            let exited = tokio::time::timeout(Duration::from_secs(5), async {
+            let wait_for_exit = tokio::time::timeout(Duration::from_secs(5), async {
                 while oracle.try_wait().is_none() {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             });
-            self.oracle_exited = exited.await.is_ok();
+            self.oracle_exited = wait_for_exit.await.is_ok();
             eprintln!("a range over all keys failed on etcd; etcd exited: {}", self.oracle_exited);
         }
     }

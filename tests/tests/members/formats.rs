@@ -18,8 +18,8 @@ use tempfile::TempDir;
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
 const FIXTURES: &str =
     concat!(env!("CARGO_MANIFEST_DIR"), "/tests/members/formats/fixtures.tar.gz");
-const ROOT: &str = "--user=root:secret";
-const ARCHIVE: &str = "--from=history --age-key-file=age.key";
+const ROOT_USER_FLAG: &str = "--user=root:secret";
+const ARCHIVE_FLAGS: &str = "--from=history --age-key-file=age.key";
 
 /// A temporary directory that contains the fixtures. All commands run in this directory.
 struct Fixtures(TempDir);
@@ -27,7 +27,7 @@ struct Fixtures(TempDir);
 impl Fixtures {
     fn unpack() -> Self {
         let fixtures = Self(tempfile::tempdir().unwrap());
-        output(Command::new("tar").args(["-xzf", FIXTURES]).current_dir(&fixtures.0)).unwrap();
+        run_command(Command::new("tar").args(["-xzf", FIXTURES]).current_dir(&fixtures.0)).unwrap();
         fixtures
     }
 
@@ -50,12 +50,12 @@ impl Fixtures {
     }
 
     fn run(&self, line: &str) -> String {
-        output(&mut self.command(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
+        run_command(&mut self.command(line)).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     fn metastorectl(&self, member: &Member, arguments: &str) -> String {
         let flags = format!("--endpoints={} --command-timeout=60s", member.endpoint());
-        self.run(&format!("metastorectl {flags} {ROOT} {arguments}"))
+        self.run(&format!("metastorectl {flags} {ROOT_USER_FLAG} {arguments}"))
     }
 
     fn builder(&self, engine: &str) -> MemberBuilder {
@@ -80,7 +80,7 @@ impl Fixtures {
     fn data(&self, member: &Member) -> Value {
         let keys = self.read(member, "get key --prefix");
         let hash = self.read(member, "endpoint hashkv");
-        let oldest = &hash[0]["HashKV"]["compact_revision"];
+        let compact_revision = &hash[0]["HashKV"]["compact_revision"];
         let leases = self.metastorectl(member, "lease list");
         let mut leases: Vec<_> = leases.lines().skip(1).collect();
         leases.sort_unstable();
@@ -88,7 +88,7 @@ impl Fixtures {
         let auth = ["auth status", "user list", "user get user1", "role list", "role get role2"];
         json!({
             "keys": keys,
-            "oldest keys": self.read(member, &format!("get key --prefix --rev={oldest}")),
+            "oldest keys": self.read(member, &format!("get key --prefix --rev={compact_revision}")),
             "hash": hash,
             "leases": leases.into_iter().map(lease).collect::<Vec<_>>(),
             "auth": auth.map(|command| self.read(member, command)),
@@ -105,12 +105,12 @@ impl Fixtures {
     }
 
     fn archived_changes(&self) -> Value {
-        let log = self.run(&format!("metastore-history log prefix= {ARCHIVE} -w json"));
+        let log = self.run(&format!("metastore-history log prefix= {ARCHIVE_FLAGS} -w json"));
         log.lines().map(|line| serde_json::from_str::<Value>(line).unwrap()).collect()
     }
 }
 
-fn output(command: &mut Command) -> Result<String, String> {
+fn run_command(command: &mut Command) -> Result<String, String> {
     let output = tokio::task::block_in_place(|| command.output()).unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
@@ -161,12 +161,13 @@ async fn an_old_snapshot_file_restores() {
 async fn an_old_encrypted_archive_restores() {
     with_test_timeout(TEST_TIMEOUT, async {
         let fixtures = Fixtures::unpack();
-        fixtures.run(&format!("metastore-history status --verify {ARCHIVE}"));
+        fixtures.run(&format!("metastore-history status --verify {ARCHIVE_FLAGS}"));
         assert_eq!(fixtures.archived_changes(), fixtures.expected("history"));
         let expected = &fixtures.expected("rocksdb")["data"];
-        let oldest = &expected["hash"][0]["HashKV"]["compact_revision"];
-        fixtures
-            .run(&format!("metastore-history export {ARCHIVE} --compact-revision={oldest} a.db"));
+        let compact_revision = &expected["hash"][0]["HashKV"]["compact_revision"];
+        fixtures.run(&format!(
+            "metastore-history export {ARCHIVE_FLAGS} --compact-revision={compact_revision} a.db"
+        ));
         let actual = fixtures.data(&fixtures.restore("a.db").await);
         for part in ["keys", "oldest keys", "hash", "leases"] {
             assert_eq!(actual[part], expected[part], "{part}");

@@ -132,8 +132,8 @@ impl ArchiveFixture {
     }
 
     /// Makes all later commands use one of [`AGE_KEYS`].
-    fn use_age_key(&mut self, key: usize) {
-        fs::write(self.path("age.key"), AGE_KEYS[key]).unwrap();
+    fn use_age_key(&mut self, key_index: usize) {
+        fs::write(self.path("age.key"), AGE_KEYS[key_index]).unwrap();
         self.flags = vec![format!("--age-key-file={}", self.path("age.key"))];
     }
 
@@ -320,15 +320,15 @@ fn assert_contains(output: &str, text: &str) {
 
 /// Restores a snapshot file with metastoreutl or etcdutl, and starts a member on it.
 async fn restore_and_start(utility: &Path, file: &str, builder: MemberBuilder) -> Member {
-    let (name, peer, data) =
+    let (name, peer_url, data_dir) =
         (builder.member_name(), builder.peer_url(), format!("{file}.{}", rand::random::<u32>()));
     let mut command = Command::new(utility);
-    command.args(["snapshot", "restore", file, "--data-dir", &data, "--name", name]);
-    command.args(["--initial-advertise-peer-urls", &peer]);
-    command.arg(format!("--initial-cluster={name}={peer}"));
+    command.args(["snapshot", "restore", file, "--data-dir", &data_dir, "--name", name]);
+    command.args(["--initial-advertise-peer-urls", &peer_url]);
+    command.arg(format!("--initial-cluster={name}={peer_url}"));
     command.arg("--initial-cluster-token=metastore-tests");
     run_command(&mut command).unwrap();
-    builder.data_dir(Path::new(&data)).start().await
+    builder.data_dir(Path::new(&data_dir)).start().await
 }
 
 async fn restore_metastore(file: &str) -> Member {

@@ -44,8 +44,8 @@ async fn alarms(client: &Client) -> Vec<pb::AlarmMember> {
 }
 
 async fn disarm_all(client: &Client) {
-    for raised in alarms(client).await {
-        alarm(client, AlarmAction::Deactivate, raised).await;
+    for active_alarm in alarms(client).await {
+        alarm(client, AlarmAction::Deactivate, active_alarm).await;
     }
 }
 
@@ -76,11 +76,11 @@ async fn status_is_forwarded_to_the_requested_member() {
         };
         for client in &clients {
             let self_id = client.status().await.unwrap().header.unwrap().member_id;
-            let reported = status(self_id).await.unwrap().into_inner();
-            assert_eq!(reported.header.unwrap().member_id, self_id);
+            let response = status(self_id).await.unwrap().into_inner();
+            assert_eq!(response.header.unwrap().member_id, self_id);
         }
-        let rejected = status(77).await.unwrap_err();
-        assert_eq!(rejected.message(), "etcdserver: member not found");
+        let error = status(77).await.unwrap_err();
+        assert_eq!(error.message(), "etcdserver: member not found");
     })
     .await;
 }
@@ -94,19 +94,20 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
             .await;
         let client = member.client();
         client.put("small", "x".repeat(64)).await.unwrap();
-        let rejected = eventually("the store is full", TIMEOUT, || async {
+        let error = eventually("the store is full", TIMEOUT, || async {
             match client.put("large", "y".repeat(4096)).await {
                 Ok(_) => Err("the put succeeded".to_owned()),
                 Err(status) => Ok(status),
             }
         })
         .await;
-        assert_eq!(rejected.code(), Code::ResourceExhausted);
-        assert_eq!(rejected.message(), "etcdserver: mvcc: database space exceeded");
+        assert_eq!(error.code(), Code::ResourceExhausted);
+        assert_eq!(error.message(), "etcdserver: mvcc: database space exceeded");
         let status = client.status().await.unwrap();
         let self_id = status.header.unwrap().member_id;
-        let raised = pb::AlarmMember { member_id: self_id, alarm: AlarmType::Nospace as i32 };
-        assert_eq!(alarms(&client).await, [raised]);
+        let nospace_alarm =
+            pb::AlarmMember { member_id: self_id, alarm: AlarmType::Nospace as i32 };
+        assert_eq!(alarms(&client).await, [nospace_alarm]);
         assert_eq!(status.errors.len(), 1);
         assert!(status.errors[0].contains("alarm:NOSPACE"), "{status:?}");
         assert_eq!(status.db_size_quota, 13 * 4096);
@@ -118,7 +119,7 @@ async fn a_nospace_alarm_survives_a_restart_until_disarmed() {
         member.kill();
         member.restart().await;
         let client = member.client();
-        assert_eq!(alarms(&client).await, [raised]);
+        assert_eq!(alarms(&client).await, [nospace_alarm]);
         client.put("small", "1").await.unwrap_err();
         let (_, revision) = client.get("small").await.unwrap();
         compact(&client, revision).await;
@@ -144,13 +145,13 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
         // The other members have room and accept the write. The restarted member exceeds its quota on apply.
         let _ = other.put("large", "x".repeat(200_000)).await;
         eventually("the restarted member raises the alarm", TIMEOUT, || async {
-            let raised = alarms(&other).await;
-            let is_raised = raised.iter().any(|alarm| alarm.member_id == restarted_id);
-            is_raised.then_some(()).ok_or(format!("{raised:?}"))
+            let active_alarms = alarms(&other).await;
+            let is_raised = active_alarms.iter().any(|alarm| alarm.member_id == restarted_id);
+            is_raised.then_some(()).ok_or(format!("{active_alarms:?}"))
         })
         .await;
-        let rejected = other.put("a", "1").await.unwrap_err();
-        assert_eq!(rejected.code(), Code::ResourceExhausted);
+        let error = other.put("a", "1").await.unwrap_err();
+        assert_eq!(error.code(), Code::ResourceExhausted);
     })
     .await;
 }
@@ -188,27 +189,30 @@ async fn defragmentation_reclaims_space_online() {
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
-        let empty = client.status().await.unwrap();
-        assert!(empty.db_size < 100_000, "an empty store is small: {empty:?}");
+        let empty_status = client.status().await.unwrap();
+        assert!(empty_status.db_size < 100_000, "an empty store is small: {empty_status:?}");
         for number in 0..200 {
             // Incompressible values, so that the files are as large as the data.
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(50_000).collect();
             client.put(format!("key-{number}"), value).await.unwrap();
         }
-        let full = client.status().await.unwrap();
-        assert!(full.db_size > 9_000_000, "{full:?}");
+        let full_status = client.status().await.unwrap();
+        assert!(full_status.db_size > 9_000_000, "{full_status:?}");
         delete(&client, "key-", "key.").await;
         let (_, revision) = client.get("key-1").await.unwrap();
         compact(&client, revision).await;
-        let compacted = client.status().await.unwrap();
-        assert!(compacted.db_size_in_use < 1_000_000, "{compacted:?}");
-        assert!(compacted.db_size >= compacted.db_size_in_use, "{compacted:?}");
+        let compacted_status = client.status().await.unwrap();
+        assert!(compacted_status.db_size_in_use < 1_000_000, "{compacted_status:?}");
+        assert!(
+            compacted_status.db_size >= compacted_status.db_size_in_use,
+            "{compacted_status:?}"
+        );
         let writer = client.clone();
         let writes = async {
-            let mut written = 0;
+            let mut put_count = 0;
             loop {
-                writer.put("during", format!("{written}")).await.unwrap();
-                written += 1;
+                writer.put("during", format!("{put_count}")).await.unwrap();
+                put_count += 1;
                 tokio::task::yield_now().await;
             }
         };
@@ -220,9 +224,12 @@ async fn defragmentation_reclaims_space_online() {
         } else {
             defragment(&client).await;
         }
-        let after = client.status().await.unwrap();
-        assert!(after.db_size < 1_000_000, "{after:?}");
-        assert!(after.db_size < compacted.db_size, "{compacted:?} {after:?}");
+        let defragmented_status = client.status().await.unwrap();
+        assert!(defragmented_status.db_size < 1_000_000, "{defragmented_status:?}");
+        assert!(
+            defragmented_status.db_size < compacted_status.db_size,
+            "{compacted_status:?} {defragmented_status:?}"
+        );
         member.assert_log_is_clean();
     })
     .await;
@@ -251,8 +258,8 @@ async fn defragmentation_leaves_little_unused_space_with_small_values() {
         defragment(&client).await;
         let status = client.status().await.unwrap();
         assert!(status.db_size_in_use > 2_000_000, "{status:?}");
-        let free = status.db_size - status.db_size_in_use;
-        assert!(free * 5 < status.db_size, "{status:?}");
+        let free_bytes = status.db_size - status.db_size_in_use;
+        assert!(free_bytes * 5 < status.db_size, "{status:?}");
     })
     .await;
 }
@@ -264,21 +271,21 @@ async fn defragmentation_reclaims_space_held_by_a_raft_snapshot() {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--snapshot-count=30").start().await;
         let client = member.client();
-        let snapshots = member.data_dir().join("member/snapshot");
-        let held_bytes = || subdirectory_bytes(&snapshots);
+        let snapshot_dir = member.data_dir().join("member/snapshot");
+        let snapshot_bytes = || subdirectory_bytes(&snapshot_dir);
         eventually("a snapshot is built", TEST_TIMEOUT, || async {
             let value: Vec<u8> = std::iter::repeat_with(rand::random).take(1 << 20).collect();
             client.put("key", value).await.unwrap();
-            let held = held_bytes();
-            (held > 20 << 20).then_some(()).ok_or(format!("{held} bytes"))
+            let bytes = snapshot_bytes();
+            (bytes > 20 << 20).then_some(()).ok_or(format!("{bytes} bytes"))
         })
         .await;
         let (_, revision) = client.get("key").await.unwrap();
         compact(&client, revision).await;
         defragment(&client).await;
         eventually("the snapshot is replaced", TIMEOUT, || async {
-            let held = held_bytes();
-            (held < 5 << 20).then_some(()).ok_or(format!("{held} bytes"))
+            let bytes = snapshot_bytes();
+            (bytes < 5 << 20).then_some(()).ok_or(format!("{bytes} bytes"))
         })
         .await;
     })
@@ -332,11 +339,14 @@ async fn periodic_auto_compaction_works() {
         )
         .await;
         let client = cluster.members[0].client();
-        let first = client.put("a", "0").await.unwrap();
+        let first_revision = client.put("a", "0").await.unwrap();
         eventually("the first value is compacted", TIMEOUT, || async {
             client.put("a", "more").await.map_err(|error| error.to_string())?;
-            let request =
-                pb::RangeRequest { key: "a".into(), revision: first, ..Default::default() };
+            let request = pb::RangeRequest {
+                key: "a".into(),
+                revision: first_revision,
+                ..Default::default()
+            };
             match client.kv.clone().range(request).await {
                 Err(status) if status.message().contains("compacted") => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -378,25 +388,25 @@ pub(crate) async fn cluster_with_damaged_member(flags: &[&str]) -> (Cluster, usi
         client.put(format!("key-{number}"), "value").await.unwrap();
     }
     let index = (cluster.leader().await + 1) % 3;
-    let damaged = &mut cluster.members[index];
-    let id = member_id(damaged).await;
-    damaged.terminate().await;
-    corrupt_record(damaged.data_dir());
+    let damaged_member = &mut cluster.members[index];
+    let id = member_id(damaged_member).await;
+    damaged_member.terminate().await;
+    corrupt_record(damaged_member.data_dir());
     (cluster, index, id)
 }
 
 async fn assert_corrupt_alarm(cluster: &Cluster, id: u64) {
-    let corrupt = pb::AlarmMember { member_id: id, alarm: AlarmType::Corrupt as i32 };
+    let corrupt_alarm = pb::AlarmMember { member_id: id, alarm: AlarmType::Corrupt as i32 };
     let client = cluster.members[cluster.leader().await].client();
     eventually("the alarm names the corrupt member", TIMEOUT, || async {
-        let raised = alarms(&client).await;
-        (raised == [corrupt]).then_some(()).ok_or(format!("{raised:?}"))
+        let active_alarms = alarms(&client).await;
+        (active_alarms == [corrupt_alarm]).then_some(()).ok_or(format!("{active_alarms:?}"))
     })
     .await;
     for client in cluster.clients() {
-        let rejected = client.put("a", "1").await.unwrap_err();
-        assert_eq!(rejected.code(), Code::DataLoss);
-        assert_eq!(rejected.message(), "etcdserver: corrupt cluster");
+        let error = client.put("a", "1").await.unwrap_err();
+        assert_eq!(error.code(), Code::DataLoss);
+        assert_eq!(error.message(), "etcdserver: corrupt cluster");
     }
 }
 
@@ -411,13 +421,13 @@ async fn the_periodic_and_initial_checks_detect_a_corrupt_member() {
         assert_eq!(health.status, 503);
         assert!(health.text().contains("ALARM CORRUPT"), "{}", health.text());
 
-        let damaged = &mut cluster.members[index];
-        damaged.terminate().await;
-        damaged.add_flag("--feature-gates=InitialCorruptCheck=true");
-        damaged.respawn();
-        let status = damaged.wait_for_exit("its data differs", TIMEOUT).await;
+        let damaged_member = &mut cluster.members[index];
+        damaged_member.terminate().await;
+        damaged_member.add_flag("--feature-gates=InitialCorruptCheck=true");
+        damaged_member.respawn();
+        let status = damaged_member.wait_for_exit("its data differs", TIMEOUT).await;
         assert!(!status.success());
-        let log = damaged.log();
+        let log = damaged_member.log();
         assert!(log.contains("found data inconsistency with peers"), "{log}");
     })
     .await;
@@ -447,11 +457,11 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
         ];
         let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
         let client = cluster.members[0].client();
-        let restarted = (cluster.leader().await + 1) % 3;
-        cluster.members[restarted].terminate().await;
-        cluster.members[restarted].restart().await;
+        let follower = (cluster.leader().await + 1) % 3;
+        cluster.members[follower].terminate().await;
+        cluster.members[follower].restart().await;
         assert!(
-            cluster.members[restarted]
+            cluster.members[follower]
                 .log()
                 .contains("initial corruption checking passed; no corruption")
         );
@@ -459,11 +469,11 @@ async fn a_healthy_cluster_passes_all_corruption_checks() {
             let revision = client.put("a", "1").await.map_err(|error| error.to_string())?;
             compact(&client, revision).await;
             tokio::time::sleep(Duration::from_millis(300)).await;
-            let checked = cluster
+            let is_hash_checked = cluster
                 .members
                 .iter()
                 .any(|member| member.log().contains("successfully checked hash on whole cluster"));
-            checked.then_some(()).ok_or("not yet".to_owned())
+            is_hash_checked.then_some(()).ok_or("not yet".to_owned())
         })
         .await;
         assert_eq!(alarms(&client).await, []);
@@ -487,8 +497,8 @@ async fn wait_for_version(cluster: &Cluster, version: &str) {
     let body = format!(r#""etcdcluster":"{version}","storage":"{version}""#);
     for member in &cluster.members {
         eventually("the member reports the cluster version", TIMEOUT, || async {
-            let reported = http::get(&member.address(), "/version").text();
-            reported.contains(&body).then_some(()).ok_or(reported)
+            let response = http::get(&member.address(), "/version").text();
+            response.contains(&body).then_some(()).ok_or(response)
         })
         .await;
         let status = member.client().status().await.unwrap();
@@ -503,8 +513,8 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         let cluster = Cluster::start(server_under_test(), 3).await;
         wait_for_version(&cluster, "3.7.0").await;
         let client = cluster.members[0].client();
-        let enabled = downgrade(&client, DowngradeAction::Enable, "3.6").await;
-        assert_eq!(enabled.version, "3.7");
+        let response = downgrade(&client, DowngradeAction::Enable, "3.6").await;
+        assert_eq!(response.version, "3.7");
         wait_for_version(&cluster, "3.6.0").await;
         for member in &cluster.members {
             wait_for_log(member, &["The server is ready to downgrade"]).await;
@@ -515,8 +525,8 @@ async fn the_cluster_version_is_lowered_until_a_downgrade_is_cancelled() {
         // Snapshots carry the target version too, so that the older binary accepts them.
         let mut snapshot =
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
-        let first = snapshot.message().await.unwrap().unwrap();
-        assert_eq!(first.version, "3.6.0");
+        let first_chunk = snapshot.message().await.unwrap().unwrap();
+        assert_eq!(first_chunk.version, "3.6.0");
         drop(snapshot);
         downgrade(&client, DowngradeAction::Cancel, "").await;
         wait_for_version(&cluster, "3.7.0").await;
@@ -531,13 +541,13 @@ async fn a_follower_catches_up_with_a_tiny_snapshot_count() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=3", "--snapshot-catchup-entries=1"];
         let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
-        let down = (cluster.leader().await + 1) % 3;
-        cluster.members[down].terminate().await;
-        let other = cluster.members[usize::from(down == 0)].client();
+        let follower = (cluster.leader().await + 1) % 3;
+        cluster.members[follower].terminate().await;
+        let other = cluster.members[usize::from(follower == 0)].client();
         for number in 0..50 {
             other.put(format!("key-{number}"), "value").await.unwrap();
         }
-        cluster.members[down].restart().await;
+        cluster.members[follower].restart().await;
         cluster.assert_equal_hashes().await;
     })
     .await;
@@ -562,8 +572,8 @@ async fn force_new_cluster_recovers_from_one_member() {
         survivor.add_flag("--force-new-cluster");
         survivor.restart().await;
         let client = survivor.client();
-        let (kept, _) = client.get("kept").await.unwrap();
-        assert_eq!(kept.unwrap().value, "1");
+        let (kept_pair, _) = client.get("kept").await.unwrap();
+        assert_eq!(kept_pair.unwrap().value, "1");
         assert_eq!(client.members().await.unwrap().len(), 1);
         assert!(client.put("new", "2").await.unwrap() > revision);
 

@@ -281,8 +281,11 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
             cluster.members[leader].resume();
         }
     }
-    let first = cutover.join().unwrap();
-    eprintln!("{}", String::from_utf8_lossy(&[first.stdout, first.stderr].concat()));
+    let first_cutover = cutover.join().unwrap();
+    eprintln!(
+        "{}",
+        String::from_utf8_lossy(&[first_cutover.stdout, first_cutover.stderr].concat())
+    );
     load.wait_for_progress(100, "writes continue").await;
     cluster.restart_all().await;
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
@@ -295,8 +298,8 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
         }
     })
     .await;
-    let rejected = source.client().put("late", "value").await.unwrap_err();
-    assert!(rejected.message().contains("corrupt"), "{rejected}");
+    let error = source.client().put("late", "value").await.unwrap_err();
+    assert!(error.message().contains("corrupt"), "{error}");
     drop(source);
     load.wait_for_progress(100, "the load continues without etcd").await;
     load.stop_and_check().await;
@@ -313,8 +316,9 @@ async fn a_very_large_revision_is_mirrored() {
         let source = source.start().await;
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
-        let name = "n".repeat(1100);
-        let keys: Vec<String> = (0..KEYS).map(|number| format!("big/{number}/{name}")).collect();
+        let key_padding = "n".repeat(1100);
+        let keys: Vec<String> =
+            (0..KEYS).map(|number| format!("big/{number}/{key_padding}")).collect();
         for keys in keys.chunks(1000) {
             etcd.kv.clone().txn(put_txn(keys.iter().cloned(), 0)).await.unwrap();
         }
@@ -336,11 +340,11 @@ async fn a_revision_too_large_to_replicate_stalls_the_mirror() {
         let source = Member::start(Binary::Etcd).await;
         let etcd = source.client();
         let cluster = start_mirror(&source).await;
-        let name = "n".repeat(KEY_BYTES);
+        let key_padding = "n".repeat(KEY_BYTES);
         // With keys this large, etcd can time out. The puts and the delete are idempotent, so retry them.
         for number in 0..KEYS {
             retry("the key is written", MIRROR_TIMEOUT, || {
-                etcd.put(format!("key{number}{name}"), "")
+                etcd.put(format!("key{number}{key_padding}"), "")
             })
             .await;
         }
@@ -372,9 +376,9 @@ async fn only_one_mirror_can_cut_over_and_a_later_mirror_fails_to_start() {
         if succeeded == [false, false] {
             retry_ctl(&mirrors[0], &["cutover"]).await;
         }
-        let late = MemberBuilder::new(Binary::MetaStore)
+        let late_mirror = MemberBuilder::new(Binary::MetaStore)
             .flag(format!("--mirror-endpoints={}", source.endpoint()));
-        let (status, log) = late.run_until_exit().await;
+        let (status, log) = late_mirror.run_until_exit().await;
         assert!(!status.success() && log.contains("has a CORRUPT alarm"), "{log}");
     })
     .await;
@@ -389,14 +393,14 @@ async fn a_warm_standby_cuts_over_after_the_source_is_lost() {
         grant(&client, 7, 600).await;
         put_with_lease(&client, "leased", 7).await;
         let standby = start_mirror(&source).await;
-        let last = client.put("last", "value").await.unwrap();
+        let last_revision = client.put("last", "value").await.unwrap();
         assert_in_sync(&client, &standby.members[0].client()).await;
         source.kill();
-        let rejected = metastorectl(&standby, &["cutover"]);
-        assert!(!rejected.status.success());
+        let cutover_output = metastorectl(&standby, &["cutover"]);
+        assert!(!cutover_output.status.success());
         assert_ctl_succeeds(&standby, &["cutover", "--accept-data-loss"]);
         let client = standby.members[0].client();
-        assert_eq!(client.put("next", "value").await.unwrap(), last + 1);
+        assert_eq!(client.put("next", "value").await.unwrap(), last_revision + 1);
         assert_eq!(leases(&client).await, [7]);
     })
     .await;
@@ -424,12 +428,12 @@ async fn users_and_permissions_are_mirrored() {
         on_source(&["auth", "enable"]);
 
         let dir = tempfile::tempdir().unwrap();
-        let password = dir.path().join("password");
-        std::fs::write(&password, "secret\n").unwrap();
+        let password_file = dir.path().join("password");
+        std::fs::write(&password_file, "secret\n").unwrap();
         let flags = [
             format!("--mirror-endpoints={}", source.endpoint()),
             "--mirror-user=root".to_owned(),
-            format!("--mirror-password-file={}", password.display()),
+            format!("--mirror-password-file={}", password_file.display()),
         ];
         let flags = flags.each_ref().map(String::as_str);
         let cluster = Cluster::start_with(Binary::MetaStore, 1, &flags).await;
@@ -512,8 +516,8 @@ async fn a_cutover_under_load_loses_no_write() {
         load.wait_for_progress(50, "the load continues without etcd").await;
 
         let last_revision = etcd.get("leased").await.unwrap().1;
-        let rejected = etcd.put("late", "value").await.unwrap_err();
-        assert!(rejected.message().contains("corrupt"), "{rejected}");
+        let error = etcd.put("late", "value").await.unwrap_err();
+        assert!(error.message().contains("corrupt"), "{error}");
         let expected = etcd.hash_kv(last_revision).await.unwrap();
         let actual = cluster.members[0].client().hash_kv(last_revision).await.unwrap();
         assert_eq!(actual.hash, expected.hash);
@@ -627,20 +631,20 @@ async fn a_shared_address_is_bound_only_after_etcd_releases_it_permanently() {
 /// Creates an etcd data directory in `dir` from a snapshot of the cluster. Does not start etcd.
 fn etcd_from_snapshot(cluster: &Cluster, dir: &Path) -> MemberBuilder {
     let snapshot = dir.join("snapshot.db").display().to_string();
-    let saved = ctl_at(&cluster.members[0].endpoint(), &["snapshot", "save", &snapshot]);
-    assert!(saved.status.success(), "{saved:?}");
+    let save_output = ctl_at(&cluster.members[0].endpoint(), &["snapshot", "save", &snapshot]);
+    assert!(save_output.status.success(), "{save_output:?}");
     let builder = MemberBuilder::new(Binary::Etcd);
-    let peer = builder.peer_url();
-    let data = dir.join("etcd");
-    let migrated = Command::new(Binary::MetaStore.path().with_file_name("metastoreutl"))
+    let peer_url = builder.peer_url();
+    let data_dir = dir.join("etcd");
+    let migrate_output = Command::new(Binary::MetaStore.path().with_file_name("metastoreutl"))
         .args(["migrate", "--from-snapshot", &snapshot])
-        .arg(format!("--initial-cluster=default={peer}"))
-        .arg(format!("--initial-advertise-peer-urls={peer}"))
-        .arg(format!("--data-dir={}", data.display()))
+        .arg(format!("--initial-cluster=default={peer_url}"))
+        .arg(format!("--initial-advertise-peer-urls={peer_url}"))
+        .arg(format!("--data-dir={}", data_dir.display()))
         .output()
         .unwrap();
-    assert!(migrated.status.success(), "{migrated:?}");
-    builder.data_dir(&data)
+    assert!(migrate_output.status.success(), "{migrate_output:?}");
+    builder.data_dir(&data_dir)
 }
 
 /// Rolls back to a new etcd. Launches the `rollback` command first and etcd second, so that etcd has no time to expire
@@ -700,8 +704,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         let etcd = source.client();
         load.wait_for_progress(50, "the load continues through the mirror").await;
         let revision = cluster.members[1].client().put("after", "value").await.unwrap();
-        let found = etcd.get("after").await.unwrap().0.unwrap();
-        assert_eq!(found.mod_revision, revision);
+        let pair = etcd.get("after").await.unwrap().0.unwrap();
+        assert_eq!(pair.mod_revision, revision);
         for client in cluster.clients() {
             assert_in_sync(&etcd, &client).await;
         }
@@ -710,8 +714,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         keep_alive.join().unwrap();
         eventually("the lease expires without renewals", MIRROR_TIMEOUT, || async {
             match leases(&etcd).await {
-                found if found == [8] => Ok(()),
-                found => Err(format!("{found:?}")),
+                lease_ids if lease_ids == [8] => Ok(()),
+                lease_ids => Err(format!("{lease_ids:?}")),
             }
         })
         .await;
@@ -766,8 +770,8 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         grant(&client, 10, 2).await;
         eventually("MetaStore expires leases again", MIRROR_TIMEOUT, || async {
             match leases(&client).await {
-                found if found == [7] => Ok(()),
-                found => Err(format!("{found:?}")),
+                lease_ids if lease_ids == [7] => Ok(()),
+                lease_ids => Err(format!("{lease_ids:?}")),
             }
         })
         .await;
@@ -791,12 +795,12 @@ async fn all_responses_carry_the_term_of_the_source() {
         let client = cluster.members[0].client();
         let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
         let watch = client.watch.clone().watch(watch_requests(create)).await.unwrap();
-        let created = watch.into_inner().message().await.unwrap().unwrap();
+        let create_response = watch.into_inner().message().await.unwrap().unwrap();
         let put = pb::PutRequest { key: "key".into(), ..Default::default() };
         let put = client.kv.clone().put(put).await.unwrap().into_inner();
         let term = put.header.unwrap().raft_term;
         assert!(term >= 5, "{term}");
-        assert_eq!(created.header.unwrap().raft_term, term);
+        assert_eq!(create_response.header.unwrap().raft_term, term);
     })
     .await;
 }

@@ -55,7 +55,7 @@ async fn with_timeout<F: Future>(call: F) -> Option<F::Output> {
     tokio::time::timeout(metastore_tests::scaled_timeout(STREAM_TIMEOUT), call).await.ok()
 }
 
-fn words(text: &str) -> Vec<String> {
+fn split_words(text: &str) -> Vec<String> {
     text.split_whitespace()
         .map(|word| match word {
             "''" => String::new(),
@@ -64,15 +64,15 @@ fn words(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn bytes(words: &[String], index: usize) -> Bytes {
+fn bytes_at(words: &[String], index: usize) -> Bytes {
     Bytes::from(words.get(index).cloned().unwrap_or_default())
 }
 
-fn text(words: &[String], index: usize) -> String {
+fn text_at(words: &[String], index: usize) -> String {
     words.get(index).cloned().unwrap_or_default()
 }
 
-fn number(words: &[String], index: usize) -> i64 {
+fn number_at(words: &[String], index: usize) -> i64 {
     words.get(index).map_or(0, |word| word.parse().unwrap())
 }
 
@@ -128,7 +128,7 @@ fn exists(key: Bytes) -> Compare {
     }
 }
 
-fn nested(txn: TxnRequest) -> TxnRequest {
+fn nest_in_failure_branch(txn: TxnRequest) -> TxnRequest {
     TxnRequest {
         // Permissions are also checked in the branch that is not taken.
         failure: vec![op(Op::RequestTxn(txn))],
@@ -203,7 +203,7 @@ impl Session {
             session.tokens.clone_from(&self.tokens);
             return Box::pin(session.run(&format!("{caller}:{command}"))).await;
         }
-        let words = words(command);
+        let words = split_words(command);
         let (name, words) = words.split_first().unwrap_or_else(|| panic!("{line}"));
         let response = match name.split('-').next().unwrap() {
             "login" => self.login(words).await,
@@ -225,9 +225,9 @@ impl Session {
 
     /// Runs `login [TAG@]NAME PASSWORD`. Saves the token under the whole first argument, including the tag.
     async fn login(&mut self, words: &[String]) -> Outcome {
-        let save_as = text(words, 0);
+        let save_as = text_at(words, 0);
         let name = save_as.rsplit('@').next().unwrap_or_default().to_owned();
-        let request = AuthenticateRequest { name, password: text(words, 1) };
+        let request = AuthenticateRequest { name, password: text_at(words, 1) };
         let response = self.auth.authenticate(request).await?.into_inner();
         check_header(response.header)?;
         if response.token.is_empty() {
@@ -249,8 +249,8 @@ impl Session {
                 check_header(call!($method, $message).header).map(|_| "ok".to_owned())
             };
         }
-        let first = text(words, 0);
-        let second = text(words, 1);
+        let first = text_at(words, 0);
+        let second = text_at(words, 1);
         match name {
             "enable" => call_ok!(auth_enable, AuthEnableRequest {}),
             "disable" => call_ok!(auth_disable, AuthDisableRequest {}),
@@ -327,8 +327,8 @@ impl Session {
                 };
                 let perm = perm_type.map(|perm_type| Permission {
                     perm_type,
-                    key: bytes(words, 2),
-                    range_end: bytes(words, 3),
+                    key: bytes_at(words, 2),
+                    range_end: bytes_at(words, 3),
                 });
                 call_ok!(
                     role_grant_permission,
@@ -339,8 +339,8 @@ impl Session {
                 role_revoke_permission,
                 AuthRoleRevokePermissionRequest {
                     role: first,
-                    key: bytes(words, 1),
-                    range_end: bytes(words, 2),
+                    key: bytes_at(words, 1),
+                    range_end: bytes_at(words, 2),
                 }
             ),
             _ => panic!("no such command: {name}"),
@@ -348,8 +348,8 @@ impl Session {
     }
 
     async fn run_kv(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
-        let key = bytes(words, 0);
-        let second = bytes(words, 1);
+        let key = bytes_at(words, 0);
+        let second = bytes_at(words, 1);
         match name {
             "get" | "get-serializable" => {
                 let request = RangeRequest {
@@ -369,7 +369,7 @@ impl Session {
                     ..PutRequest::default()
                 };
                 if name == "put-lease" {
-                    request.lease = number(words, 1);
+                    request.lease = number_at(words, 1);
                 }
                 let request = self.request(caller, request);
                 self.client.kv.put(request).await.map(|_| "ok".to_owned())
@@ -385,12 +385,12 @@ impl Session {
                 Ok(format!("ok {}", response.deleted))
             }
             "compact" => {
-                let request = CompactionRequest { revision: number(words, 0), physical: false };
+                let request = CompactionRequest { revision: number_at(words, 0), physical: false };
                 let request = self.request(caller, request);
                 self.client.kv.compact(request).await.map(|_| "ok".to_owned())
             }
             "watch" => self.watch(caller, key, second, 0).await,
-            "watch-from" => self.watch(caller, key, Bytes::new(), number(words, 1)).await,
+            "watch-from" => self.watch(caller, key, Bytes::new(), number_at(words, 1)).await,
             name => {
                 let request = transaction(name, key, second);
                 let request = self.request(caller, request);
@@ -450,10 +450,10 @@ impl Session {
     }
 
     async fn run_lease(&mut self, caller: &str, name: &str, words: &[String]) -> Outcome {
-        let id = number(words, 0);
+        let id = number_at(words, 0);
         match name {
             "lease-grant" => {
-                let ttl = number(words, 1);
+                let ttl = number_at(words, 1);
                 let request = self.request(caller, LeaseGrantRequest { ttl, id });
                 let response = self.client.lease.lease_grant(request).await?.into_inner();
                 Ok(format!("ok {}", response.ttl))
@@ -496,7 +496,7 @@ impl Session {
                 self.client.$service.$method(request).await.map(|_| "ok".to_owned())
             }};
         }
-        let id = || number(words, 0).cast_unsigned();
+        let id = || number_at(words, 0).cast_unsigned();
         match name {
             "member-list" | "member-list-linearizable" => {
                 let linearizable = name.ends_with("linearizable");
@@ -504,7 +504,7 @@ impl Session {
             }
             "member-add" => call!(
                 cluster.member_add,
-                MemberAddRequest { peer_ur_ls: vec![text(words, 0)], is_learner: false }
+                MemberAddRequest { peer_ur_ls: vec![text_at(words, 0)], is_learner: false }
             ),
             "member-remove" => call!(cluster.member_remove, MemberRemoveRequest { id: id() }),
             "member-update" => call!(
@@ -552,12 +552,12 @@ impl Session {
                 }
             }};
         }
-        let first = bytes(words, 0);
-        let lease = number(words, 1);
-        let leader = self.leader_keys.get(&text(words, 0)).cloned();
+        let name_or_key = bytes_at(words, 0);
+        let lease = number_at(words, 1);
+        let leader = self.leader_keys.get(&text_at(words, 0)).cloned();
         let leader = Some(leader.unwrap_or_else(|| LeaderKey {
-            name: first.clone(),
-            key: Bytes::from([&first[..], b"/404"].concat()),
+            name: name_or_key.clone(),
+            key: Bytes::from([&name_or_key[..], b"/404"].concat()),
             rev: 1,
             lease: 0x404,
         }));
@@ -571,19 +571,22 @@ impl Session {
         };
         Ok(match name {
             "lock" => {
-                let response = call!(lock.lock, LockRequest { name: first, lease });
+                let response = call!(lock.lock, LockRequest { name: name_or_key, lease });
                 format_ok(&response.key, lease != 0)
             }
             "unlock" => {
-                call!(lock.unlock, UnlockRequest { key: first });
+                call!(lock.unlock, UnlockRequest { key: name_or_key });
                 "ok".to_owned()
             }
             "campaign" => {
-                let request =
-                    CampaignRequest { name: first, lease, value: Bytes::from_static(b"value") };
+                let request = CampaignRequest {
+                    name: name_or_key,
+                    lease,
+                    value: Bytes::from_static(b"value"),
+                };
                 let leader = call!(election.campaign, request).leader.unwrap_or_default();
                 let outcome_text = format_ok(&leader.key, lease != 0);
-                self.leader_keys.insert(text(words, 0), leader);
+                self.leader_keys.insert(text_at(words, 0), leader);
                 outcome_text
             }
             "proclaim" => {
@@ -592,11 +595,11 @@ impl Session {
                 "ok".to_owned()
             }
             "leader" => {
-                let response = call!(election.leader, LeaderRequest { name: first });
+                let response = call!(election.leader, LeaderRequest { name: name_or_key });
                 format!("ok {}", response.kv.is_some())
             }
             "observe" => {
-                let mut responses = call!(election.observe, LeaderRequest { name: first });
+                let mut responses = call!(election.observe, LeaderRequest { name: name_or_key });
                 match with_timeout(responses.next()).await {
                     Some(Some(response)) => format!("ok {}", response?.kv.is_some()),
                     Some(None) => "end of stream".to_owned(),
@@ -638,11 +641,12 @@ fn transaction(name: &str, key: Bytes, second: Bytes) -> TxnRequest {
             }))],
             Vec::new(),
         ),
-        "txn-nested-get" => nested(branches(vec![range_op(key)], Vec::new())),
-        "txn-nested-put" => nested(branches(Vec::new(), vec![put_op(key)])),
-        "txn-nested-compare" => {
-            nested(TxnRequest { compare: vec![exists(key)], ..TxnRequest::default() })
-        }
+        "txn-nested-get" => nest_in_failure_branch(branches(vec![range_op(key)], Vec::new())),
+        "txn-nested-put" => nest_in_failure_branch(branches(Vec::new(), vec![put_op(key)])),
+        "txn-nested-compare" => nest_in_failure_branch(TxnRequest {
+            compare: vec![exists(key)],
+            ..TxnRequest::default()
+        }),
         "txn-read-only-nested" => branches(
             vec![
                 range_op(Bytes::from_static(b"r1")),

@@ -36,15 +36,15 @@ async fn watch_loop(endpoint: String) {
 /// Writes to one member until stopped. Returns the number of successes, and the errors with an unknown outcome.
 async fn put_loop(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status>) {
     let client = Client::new(&endpoint);
-    let (mut succeeded, mut unknown) = (0, Vec::new());
+    let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
     while !stop.load(Ordering::Relaxed) {
         match client.put("key", "value").await {
-            Ok(_) => succeeded += 1,
+            Ok(_) => success_count += 1,
             Err(status) if was_not_accepted(&status) => tokio::time::sleep(RETRY_DELAY).await,
-            Err(status) => unknown.push(status),
+            Err(status) => ambiguous_errors.push(status),
         }
     }
-    (succeeded, unknown)
+    (success_count, ambiguous_errors)
 }
 
 /// A member drains in-flight requests before it exits, and open watches do not delay its shutdown.
@@ -72,18 +72,19 @@ async fn a_rolling_restart_drops_no_requests() {
             cluster.members[index].restart().await;
         }
         stop.store(true, Ordering::Relaxed);
-        let (mut succeeded, mut unknown) = (0, Vec::new());
+        let (mut success_count, mut ambiguous_errors) = (0, Vec::new());
         for client in clients {
             let (count, statuses) = client.await.unwrap();
-            succeeded += count;
-            unknown.extend(statuses);
+            success_count += count;
+            ambiguous_errors.extend(statuses);
         }
-        let ratio = format!("{} of {}", unknown.len(), succeeded + unknown.len());
+        let ratio =
+            format!("{} of {}", ambiguous_errors.len(), success_count + ambiguous_errors.len());
         report("rolling restart, puts with an unknown outcome", ratio);
         report("rolling restart, longest stop", milliseconds(slowest_shutdown));
         // With etcd, some puts time out on a leader change, and shutdown waits 7 s for open watches.
         if server_under_test() == Binary::MetaStore {
-            assert!(unknown.is_empty(), "{unknown:?}");
+            assert!(ambiguous_errors.is_empty(), "{ambiguous_errors:?}");
             assert!(slowest_shutdown < scaled_timeout(SHUTDOWN_TIME_MAX), "{slowest_shutdown:?}");
         }
     })

@@ -32,8 +32,12 @@ async fn large_put_completes_over_slow_links() {
             Err(_) => report(row, format!("timed out after {TIMEOUT:?}")),
         }
         put.expect("the put completes in time").unwrap();
-        let ideal = Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
-        assert!(duration < threshold(ideal * 6 / 5, scaled_timeout(3 * ideal)), "{duration:?}");
+        let transfer_time =
+            Duration::from_secs_f64(VALUE_BYTES as f64 / f64::from(BYTES_PER_SECOND));
+        assert!(
+            duration < threshold(transfer_time * 6 / 5, scaled_timeout(3 * transfer_time)),
+            "{duration:?}"
+        );
     })
     .await;
 }
@@ -73,9 +77,9 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         };
-        let caught_up = tokio::time::timeout(scaled_timeout(TIMEOUT), catch_up).await;
+        let catch_up_result = tokio::time::timeout(scaled_timeout(TIMEOUT), catch_up).await;
         let row = "new member over 1 MB/s while clients write";
-        match caught_up {
+        match catch_up_result {
             Ok(()) => report(row, milliseconds(started.elapsed())),
             Err(_) => report(row, format!("timed out after {TIMEOUT:?}")),
         }
@@ -83,7 +87,7 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
         report(format!("{row}, snapshots"), snapshots);
         assert!(!writer_task.is_finished(), "the writer stopped early");
         writer_task.abort();
-        caught_up.expect("the new member catches up");
+        catch_up_result.expect("the new member catches up");
         assert!(snapshots <= 2.0, "{snapshots} snapshots");
     })
     .await;

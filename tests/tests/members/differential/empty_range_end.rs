@@ -12,7 +12,7 @@ use prost::encoding::bytes::encode as encode_bytes;
 use super::*;
 
 /// A message with one length-delimited field. Concatenated messages are merged.
-fn field(number: u32, value: &[u8]) -> Vec<u8> {
+fn encode_field(number: u32, value: &[u8]) -> Vec<u8> {
     let mut message = Vec::new();
     encode_bytes(number, &value.to_vec(), &mut message);
     message
@@ -20,7 +20,7 @@ fn field(number: u32, value: &[u8]) -> Vec<u8> {
 
 /// Encodes `key` and `range_end`, which are fields 1 and 2 of a range, delete or watch request.
 fn key_with_empty_end(key: &str) -> Vec<u8> {
-    [field(1, key.as_bytes()), field(2, b"")].concat()
+    [encode_field(1, key.as_bytes()), encode_field(2, b"")].concat()
 }
 
 /// Sends one request. For Watch, leaves the request stream open.
@@ -34,7 +34,7 @@ async fn call(client: &Client, path: &str, request: Vec<u8>) -> tonic::Streaming
     call.await.unwrap().into_inner()
 }
 
-async fn next<M: Message + Default>(responses: &mut tonic::Streaming<Bytes>) -> M {
+async fn next_response<M: Message + Default>(responses: &mut tonic::Streaming<Bytes>) -> M {
     M::decode(responses.message().await.unwrap().unwrap()).unwrap()
 }
 
@@ -44,12 +44,12 @@ async fn assert_only_the_key_is_affected(client: Client) {
     }
 
     let mut responses = call(&client, "/etcdserverpb.KV/Range", key_with_empty_end("a")).await;
-    let range: pb::RangeResponse = next(&mut responses).await;
+    let range: pb::RangeResponse = next_response(&mut responses).await;
     assert_eq!(range.count, 1);
 
     let mut responses =
         call(&client, "/etcdserverpb.KV/DeleteRange", key_with_empty_end("a")).await;
-    let delete: pb::DeleteRangeResponse = next(&mut responses).await;
+    let delete: pb::DeleteRangeResponse = next_response(&mut responses).await;
     assert_eq!(delete.deleted, 1);
 
     // `b` has version 1 and `c` has version 2, so the compare fails if it wrongly covers all keys from `b`.
@@ -58,11 +58,12 @@ async fn assert_only_the_key_is_affected(client: Client) {
         target_union: Some(pb::compare::TargetUnion::Version(1)),
         ..Default::default()
     };
-    let compare = field(1, &[has_version_1.encode_to_vec(), field(64, b"")].concat());
-    let [range, delete] = [1, 3].map(|tag| field(2, &field(tag, &key_with_empty_end("b"))));
+    let compare = encode_field(1, &[has_version_1.encode_to_vec(), encode_field(64, b"")].concat());
+    let [range, delete] =
+        [1, 3].map(|tag| encode_field(2, &encode_field(tag, &key_with_empty_end("b"))));
     let request = [compare, range, delete].concat();
     let txn: pb::TxnResponse =
-        next(&mut call(&client, "/etcdserverpb.KV/Txn", request).await).await;
+        next_response(&mut call(&client, "/etcdserverpb.KV/Txn", request).await).await;
     assert!(txn.succeeded);
     let counts = txn.responses.into_iter().map(|operation| match operation.response {
         Some(pb::response_op::Response::ResponseRange(range)) => range.count,
@@ -73,11 +74,12 @@ async fn assert_only_the_key_is_affected(client: Client) {
     assert!(client.get("c").await.unwrap().0.is_some());
 
     let from_revision_1 = pb::WatchCreateRequest { start_revision: 1, ..Default::default() };
-    let create = field(1, &[from_revision_1.encode_to_vec(), key_with_empty_end("b")].concat());
+    let create =
+        encode_field(1, &[from_revision_1.encode_to_vec(), key_with_empty_end("b")].concat());
     let mut responses = call(&client, "/etcdserverpb.Watch/Watch", create).await;
     let mut keys = Vec::new();
     while keys.len() < 2 {
-        let response: pb::WatchResponse = next(&mut responses).await;
+        let response: pb::WatchResponse = next_response(&mut responses).await;
         keys.extend(response.events.iter().map(|event| decode(event.kv.as_ref().unwrap()).key));
     }
     assert_eq!(keys, ["b", "b"]);

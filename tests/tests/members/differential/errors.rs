@@ -102,9 +102,9 @@ fn with_metadata<T>(message: T, name: &'static str, value: AsciiMetadataValue) -
 async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     let mut kv = client.kv.clone();
     raised.expect(E::EmptyKey, kv.put(put("")).await);
-    let missing = pb::PutRequest { ignore_value: true, ..put("k") };
-    raised.expect(E::KeyNotFound, kv.put(missing.clone()).await);
-    let with_value = pb::PutRequest { value: "x".into(), ..missing };
+    let missing_key_put = pb::PutRequest { ignore_value: true, ..put("k") };
+    raised.expect(E::KeyNotFound, kv.put(missing_key_put.clone()).await);
+    let with_value = pb::PutRequest { value: "x".into(), ..missing_key_put };
     raised.expect(E::ValueProvided, kv.put(with_value).await);
     let with_lease = pb::PutRequest { ignore_lease: true, lease: 5, ..put("k") };
     raised.expect(E::LeaseProvided, kv.put(with_lease).await);
@@ -120,11 +120,11 @@ async fn raise_kv_errors(client: &Client, raised: &mut RaisedErrors) {
     );
     let large = pb::PutRequest { value: vec![0; 1_600_000].into(), ..put("k") };
     raised.expect(E::RequestTooLarge, kv.put(large).await);
-    let last = client.put("k", "v").await.unwrap();
+    let last_revision = client.put("k", "v").await.unwrap();
     let compact = |revision| pb::CompactionRequest { revision, physical: false };
-    raised.expect(E::FutureRev, kv.compact(compact(last + 9)).await);
-    kv.compact(compact(last)).await.unwrap();
-    raised.expect(E::Compacted, kv.compact(compact(last)).await);
+    raised.expect(E::FutureRev, kv.compact(compact(last_revision + 9)).await);
+    kv.compact(compact(last_revision)).await.unwrap();
+    raised.expect(E::Compacted, kv.compact(compact(last_revision)).await);
 }
 
 async fn raise_lease_errors(client: &Client, raised: &mut RaisedErrors) {
@@ -161,15 +161,15 @@ async fn raise_maintenance_errors(client: &Client, raised: &mut RaisedErrors) {
         maintenance.downgrade(downgrade(Validate, "3.1.0")).await,
     );
     maintenance.downgrade(downgrade(Enable, "3.6.0")).await.unwrap();
-    let mut second = maintenance.downgrade(downgrade(Enable, "3.6.0")).await;
+    let mut second_enable = maintenance.downgrade(downgrade(Enable, "3.6.0")).await;
     // The cluster version may already have dropped to 3.6, which makes 3.5 the only valid target.
-    if second
+    if second_enable
         .as_ref()
         .is_err_and(|status| status.message() == E::InvalidDowngradeTargetVersion.text())
     {
-        second = maintenance.downgrade(downgrade(Enable, "3.5.0")).await;
+        second_enable = maintenance.downgrade(downgrade(Enable, "3.5.0")).await;
     }
-    raised.expect(E::DowngradeInProcess, second);
+    raised.expect(E::DowngradeInProcess, second_enable);
     maintenance.downgrade(downgrade(Cancel, "")).await.unwrap();
 }
 
@@ -269,14 +269,22 @@ async fn raise_auth_errors(client: &Client, raised: &mut RaisedErrors) {
 
     raised.expect(E::AuthFailed, auth.token("u", "wrong").await);
     let mut kv = client.kv.clone();
-    let user = auth.token("u", "p").await.unwrap();
-    raised.expect(E::PermissionDenied, kv.range(with_metadata(range("k"), "token", user)).await);
-    let invalid = AsciiMetadataValue::from_static("nonsense");
-    raised.expect(E::InvalidAuthToken, kv.range(with_metadata(range("k"), "token", invalid)).await);
-    let root = auth.token("root", "p").await.unwrap();
+    let user_token = auth.token("u", "p").await.unwrap();
+    raised.expect(
+        E::PermissionDenied,
+        kv.range(with_metadata(range("k"), "token", user_token)).await,
+    );
+    let invalid_token = AsciiMetadataValue::from_static("nonsense");
+    raised.expect(
+        E::InvalidAuthToken,
+        kv.range(with_metadata(range("k"), "token", invalid_token)).await,
+    );
+    let root_token = auth.token("root", "p").await.unwrap();
     let delete = pb::AuthUserDeleteRequest { name: "root".to_owned() };
-    raised
-        .expect(E::InvalidAuthMgmt, auth.0.user_delete(with_metadata(delete, "token", root)).await);
+    raised.expect(
+        E::InvalidAuthMgmt,
+        auth.0.user_delete(with_metadata(delete, "token", root_token)).await,
+    );
 }
 
 async fn raise_follower_errors(binary: Binary, raised: &mut RaisedErrors) {

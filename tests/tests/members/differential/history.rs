@@ -24,11 +24,16 @@ async fn put_all(client: &Client, keys: impl IntoIterator<Item = String>, value_
 }
 
 /// Watches a prefix from a revision until `expected` events arrive. Returns the number of events in each response.
-async fn batch_sizes(client: &Client, prefix: &str, from: i64, expected: usize) -> Vec<usize> {
+async fn batch_sizes(
+    client: &Client,
+    prefix: &str,
+    start_revision: i64,
+    expected: usize,
+) -> Vec<usize> {
     let create = pb::WatchCreateRequest {
         key: prefix.to_owned().into(),
         range_end: metastore_revision_model::prefix_end(prefix.as_bytes()),
-        start_revision: from,
+        start_revision,
         ..Default::default()
     };
     let mut responses = start_watch(client, create).await;
@@ -56,7 +61,7 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
             let client = member.client();
             // Write more than a megabyte, then more than 1000 revisions of one prefix interleaved with another.
             put_all(&client, (0..1500).map(|key| format!("a{key}")), 2000).await;
-            let middle = client.put("middle", "x").await.unwrap();
+            let middle_revision = client.put("middle", "x").await.unwrap();
             let interleaved = (0..3600).map(|key| match key % 3 {
                 0 => format!("b{key}"),
                 _ => format!("c{key}"),
@@ -65,9 +70,9 @@ async fn watch_catch_up_batch_sizes_match_etcd() {
             transcripts.push([
                 batch_sizes(&client, "a", 1, 1500).await,
                 batch_sizes(&client, "a", 700, 1500 - 698).await,
-                batch_sizes(&client, "b", middle, 1200).await,
+                batch_sizes(&client, "b", middle_revision, 1200).await,
                 batch_sizes(&client, "b", 1, 1200).await,
-                batch_sizes(&client, "c", middle + 1, 2400).await,
+                batch_sizes(&client, "c", middle_revision + 1, 2400).await,
             ]);
         }
         assert_eq!(transcripts[1], transcripts[0], "left: ours, right: etcd");

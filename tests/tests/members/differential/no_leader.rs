@@ -241,23 +241,23 @@ async fn errors_without_a_leader_match_etcd() {
             let cluster = cluster_without_quorum(binary).await;
             let address = cluster.members[0].address();
             let read_counter = async |name: &str| counter(&address, name).await;
-            let (failed, slow, proposals) = (
+            let (failed_reads_metric, slow_reads_metric, failed_proposals_metric) = (
                 "etcd_server_read_indexes_failed_total",
                 "etcd_server_slow_read_indexes_total",
                 "etcd_server_proposals_failed_total",
             );
             let before = [
-                read_counter(failed).await,
-                read_counter(slow).await,
-                read_counter(proposals).await,
+                read_counter(failed_reads_metric).await,
+                read_counter(slow_reads_metric).await,
+                read_counter(failed_proposals_metric).await,
             ];
             let responses = call_rpcs(&cluster.members[0].client()).await;
-            let failed_proposals = read_counter(proposals).await - before[2];
-            let gateway = call_gateway(&address).await;
-            let failed = read_counter(failed).await - before[0];
+            let failed_proposals = read_counter(failed_proposals_metric).await - before[2];
+            let gateway_responses = call_gateway(&address).await;
+            let failed_reads = read_counter(failed_reads_metric).await - before[0];
             // The exact count depends on when the reads arrived.
-            let slow = read_counter(slow).await > before[1];
-            (responses, failed_proposals, gateway, failed, slow)
+            let has_slow_reads = read_counter(slow_reads_metric).await > before[1];
+            (responses, failed_proposals, gateway_responses, failed_reads, has_slow_reads)
         }))
         .await;
         let [etcd, ours] = &results[..] else { panic!("expected two results") };

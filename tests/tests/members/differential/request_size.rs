@@ -92,10 +92,10 @@ async fn the_maximum_request_size_matches_etcd() {
             // request ID counts toward the size limit, so add its length to make the members comparable.
             let id = member_id(member).await;
             let request_id = (id & 0xffff) << 48 | 1 << 47;
-            let id_bytes = (64 - request_id.leading_zeros() as usize).div_ceil(7);
+            let request_id_len = (64 - request_id.leading_zeros() as usize).div_ceil(7);
             let mut sizes = Vec::new();
             for (name, build) in REQUEST_BUILDERS {
-                sizes.push((*name, max_accepted_size(&client, *build).await + id_bytes));
+                sizes.push((*name, max_accepted_size(&client, *build).await + request_id_len));
             }
             limits.push(sizes);
         }

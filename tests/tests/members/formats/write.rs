@@ -23,10 +23,10 @@ async fn new_fixtures_can_be_written() {
             fixtures.write(engine).await;
         }
         // Most of a WAL segment is zeros. Sparse files keep the tarball small.
-        let pack = "find rocksdb memory -type f -size +64k -exec fallocate --dig-holes {} ';' && \
+        let tar_script = "find rocksdb memory -type f -size +64k -exec fallocate --dig-holes {} ';' && \
                     tar --sparse --sort=name --owner=0 --group=0 --numeric-owner -czf fixtures.tar.gz \
                     age.key expected history memory rocksdb snapshot.db";
-        output(Command::new("sh").args(["-c", pack]).current_dir(&fixtures.0)).unwrap();
+        run_command(Command::new("sh").args(["-c", tar_script]).current_dir(&fixtures.0)).unwrap();
         for engine in ["rocksdb", "memory"] {
             let report = fixtures.run(&format!("metastoreutl inspect {engine}"));
             let report: Value = serde_json::from_str(&report).unwrap();
@@ -89,16 +89,17 @@ impl Fixtures {
     ///
     /// In the commands below, `#` stands for `round`.
     fn run_workload(&self, member: &Member, round: u32) -> i64 {
-        let numbered = |text: &str| text.replace('#', &round.to_string());
-        let run = |line: &str| self.metastorectl(member, &numbered(line));
+        let substitute_round = |text: &str| text.replace('#', &round.to_string());
+        let run = |line: &str| self.metastorectl(member, &substitute_round(line));
         let run_with_input = |line: &str, input: &str| {
-            fs::write(self.path("input"), numbered(input)).unwrap();
-            let line = format!("metastorectl --endpoints={} {ROOT} {line}", member.endpoint());
+            fs::write(self.path("input"), substitute_round(input)).unwrap();
+            let line =
+                format!("metastorectl --endpoints={} {ROOT_USER_FLAG} {line}", member.endpoint());
             let input = fs::File::open(self.path("input")).unwrap();
-            output(self.command(&numbered(&line)).stdin(input)).unwrap()
+            run_command(self.command(&substitute_round(&line)).stdin(input)).unwrap()
         };
         let second_word = |text: String| text.split_whitespace().nth(1).unwrap().to_owned();
-        let [lease, revoked] = [(); 2].map(|()| second_word(run("lease grant 100000#")));
+        let [lease, lease_to_revoke] = [(); 2].map(|()| second_word(run("lease grant 100000#")));
         for line in
             ["put key#/kept first", "put key#/kept second", "put key#/gone x", "del key#/gone"]
         {
@@ -114,8 +115,8 @@ impl Fixtures {
         for line in [
             format!("member remove {learner}").as_str(),
             &format!("put key#/leased value --lease={lease}"),
-            &format!("put key#/revoked value --lease={revoked}"),
-            &format!("lease revoke {revoked}"),
+            &format!("put key#/revoked value --lease={lease_to_revoke}"),
+            &format!("lease revoke {lease_to_revoke}"),
             &format!("put key#/large {}", "0123456789".repeat(500)),
             "put key#/large small",
             "put key#/kept third",
@@ -147,8 +148,8 @@ impl Fixtures {
 
     fn start_archiver(&self, member: &Member, merge_interval: &str) -> KillOnDrop {
         let mut command = self.command(&format!(
-            "metastore-history archive --endpoints={} {ROOT} --to=history --age-key-file=age.key --spool-dir=spool \
-             --interval=100ms --merge-interval={merge_interval}",
+            "metastore-history archive --endpoints={} {ROOT_USER_FLAG} --to=history --age-key-file=age.key \
+             --spool-dir=spool --interval=100ms --merge-interval={merge_interval}",
             member.endpoint()
         ));
         KillOnDrop(command.spawn().unwrap())
@@ -160,8 +161,9 @@ impl Fixtures {
         }
         let revision = &self.read(member, "get key")["header"]["revision"];
         eventually("the archive has the last revision", STEP_TIMEOUT, || async {
-            let mut command = self.command(&format!("metastore-history status {ARCHIVE} -w json"));
-            let status: Value = serde_json::from_str(&output(&mut command)?).unwrap();
+            let mut command =
+                self.command(&format!("metastore-history status {ARCHIVE_FLAGS} -w json"));
+            let status: Value = serde_json::from_str(&run_command(&mut command)?).unwrap();
             let timeline = &status["timelines"][0];
             let is_complete = timeline["revision"] == *revision && timeline["snapshots"] != 0;
             is_complete.then_some(()).ok_or(status.to_string())

@@ -139,8 +139,8 @@ async fn gateway_authorization_matches_etcd() {
             stores.push((Store::new(member), identity_headers(member).await));
         }
         let mut differences = String::new();
-        let identities = stores[0].1.len();
-        for identity in 0..identities {
+        let identity_count = stores[0].1.len();
+        for identity in 0..identity_count {
             let name = stores[0].1[identity].0;
             let watches = DENIED_WATCHES.iter().map(|body| ("watch", *body));
             let calls = CALLS.iter().copied();
@@ -182,7 +182,7 @@ async fn the_http_api_authorizes_requests() {
         let alice = login(&member, "alice").await;
         let bob = login(&member, "bob").await;
         let root = format!("Bearer {}", login(&member, "root").await);
-        let lease = "/leases/255";
+        let lease_path = "/leases/255";
         // Method, target, and the status for: no token, an unknown token, bob, alice, root.
         let table: &[(&str, &str, [u16; 5])] = &[
             ("GET", "/kv/r1", [401, 401, 403, 200, 200]),
@@ -198,7 +198,7 @@ async fn the_http_api_authorizes_requests() {
             ("DELETE", "/kv/b1", [401, 401, 403, 204, 404]),
             ("DELETE", "/kv?prefix=b", [401, 401, 403, 200, 200]),
             ("DELETE", "/kv?prefix=s", [401, 401, 403, 403, 200]),
-            ("GET", lease, [401, 401, 200, 200, 200]),
+            ("GET", lease_path, [401, 401, 200, 200, 200]),
             ("GET", "/deletion.json?key=r1", [401, 401, 403, 200, 200]),
             ("GET", "/deletion.json?key=secret", [401, 401, 403, 403, 200]),
             ("GET", "/history.json?key=secret", [401, 401, 403, 403, 503]),

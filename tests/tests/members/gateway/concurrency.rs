@@ -29,7 +29,7 @@ struct Clients {
     election: ElectionClient<Channel>,
 }
 
-fn text(bytes: &[u8]) -> String {
+fn escape_bytes(bytes: &[u8]) -> String {
     bytes.escape_ascii().to_string()
 }
 
@@ -60,14 +60,14 @@ impl Clients {
 
     async fn lock(&self, name: &[u8], lease: i64) -> Result<(String, i64), Status> {
         let request = LockRequest { name: name.to_vec().into(), lease };
-        let locked = self.lock.clone().lock(request).await?.into_inner();
-        Ok((text(&locked.key), revision(locked.header)))
+        let response = self.lock.clone().lock(request).await?.into_inner();
+        Ok((escape_bytes(&response.key), revision(response.header)))
     }
 
     async fn unlock(&self, key: &[u8]) -> Result<i64, Status> {
         let request = UnlockRequest { key: key.to_vec().into() };
-        let unlocked = self.lock.clone().unlock(request).await?.into_inner();
-        Ok(revision(unlocked.header))
+        let response = self.lock.clone().unlock(request).await?.into_inner();
+        Ok(revision(response.header))
     }
 
     /// Waits until the queue under `name` has this many entries, including the owner.
@@ -79,8 +79,8 @@ impl Clients {
                 count_only: true,
                 ..Default::default()
             };
-            let found = self.client.kv.clone().range(request).await;
-            let count = found.map_err(|status| status.to_string())?.into_inner().count;
+            let response = self.client.kv.clone().range(request).await;
+            let count = response.map_err(|status| status.to_string())?.into_inner().count;
             if count == expected { Ok(()) } else { Err(format!("{count} waiters")) }
         })
         .await;
@@ -110,10 +110,10 @@ impl Clients {
     async fn leader(&self, name: &str) -> String {
         let request = LeaderRequest { name: name.to_owned().into() };
         match self.election.clone().leader(request).await {
-            Ok(found) => {
-                let found = found.into_inner();
-                let pair = found.kv.expect("a leader").decode().unwrap();
-                format!("{pair:?} at {}", revision(found.header))
+            Ok(response) => {
+                let response = response.into_inner();
+                let pair = response.kv.expect("a leader").decode().unwrap();
+                format!("{pair:?} at {}", revision(response.header))
             }
             Err(status) => describe_status(&status),
         }
@@ -135,7 +135,7 @@ impl Clients {
     }
 }
 
-fn outcome(result: Result<(String, i64), Status>) -> String {
+fn describe_lock_result(result: Result<(String, i64), Status>) -> String {
     match result {
         Ok((key, revision)) => format!("{key} at {revision}"),
         Err(status) => describe_status(&status),
@@ -150,11 +150,11 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
         grant(&clients.client, 0x1000 + id, 60).await;
     }
     for name in [&b"name"[..], b"", b"\xff\xff", b"a/b"] {
-        lines.push(outcome(clients.lock(name, 0x1001).await));
+        lines.push(describe_lock_result(clients.lock(name, 0x1001).await));
     }
-    lines.push(outcome(clients.lock(b"name", 0x1001).await));
-    lines.push(outcome(clients.lock(b"name", 0x7777).await));
-    lines.push(outcome(clients.lock(b"name", -5).await));
+    lines.push(describe_lock_result(clients.lock(b"name", 0x1001).await));
+    lines.push(describe_lock_result(clients.lock(b"name", 0x7777).await));
+    lines.push(describe_lock_result(clients.lock(b"name", -5).await));
 
     // Two waiters acquire the lock in FIFO order.
     let second = clients.lock_in_background(b"name", 0x1002);
@@ -162,9 +162,9 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
     let third = clients.lock_in_background(b"name", 0x1003);
     clients.wait_for_queue_length("name", 3).await;
     lines.push(format!("{:?}", clients.unlock(b"name/1001").await.unwrap()));
-    lines.push(outcome(second.await.unwrap()));
+    lines.push(describe_lock_result(second.await.unwrap()));
     clients.revoke(0x1002).await;
-    lines.push(outcome(third.await.unwrap()));
+    lines.push(describe_lock_result(third.await.unwrap()));
 
     // A waiter whose lease is revoked gets an error once it reaches the front of the queue.
     let fourth = clients.lock_in_background(b"name", 0x1004);
@@ -172,7 +172,7 @@ async fn lock_transcript(member: &Member) -> Vec<String> {
     clients.revoke(0x1004).await;
     clients.wait_for_queue_length("name", 1).await;
     lines.push(format!("{:?}", clients.unlock(b"name/1003").await.unwrap()));
-    lines.push(outcome(fourth.await.unwrap()));
+    lines.push(describe_lock_result(fourth.await.unwrap()));
 
     lines.push(format!("{:?}", clients.unlock(b"nothing").await.unwrap()));
     lines.push(describe_status(&clients.unlock(b"").await.unwrap_err()));
@@ -243,33 +243,34 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     // The response headers arrive only when a leader is elected.
     let observer = clients.clone();
     let stream = tokio::spawn(async move { observer.election.clone().observe(request).await });
-    let (first, at) = clients.campaign("seat", 0x2001, "a").await.unwrap();
-    lines.push(format!("{first:?} at {at}"));
+    let (first, campaign_revision) = clients.campaign("seat", 0x2001, "a").await.unwrap();
+    lines.push(format!("{first:?} at {campaign_revision}"));
     let mut stream = stream.await.unwrap().unwrap().into_inner();
-    let mut next = async || {
+    let mut next_observation = async || {
         let observation = tokio::time::timeout(scaled_timeout(TIMEOUT), stream.next()).await;
         let observation = observation.expect("an observation in time").unwrap().unwrap();
         let pair = observation.kv.expect("a leader").decode().unwrap();
         format!("observed {pair:?} at {}", revision(observation.header))
     };
-    lines.push(next().await);
+    lines.push(next_observation().await);
     lines.push(clients.leader("seat").await);
     lines.push(clients.proclaim(Some(first.clone()), "b").await);
-    lines.push(next().await);
+    lines.push(next_observation().await);
     // Campaigning again with the same lease acts as Proclaim if the value differs, and is otherwise a no-op.
     for value in ["b", "c"] {
-        let (again, at) = clients.campaign("seat", 0x2001, value).await.unwrap();
-        lines.push(format!("{again:?} at {at}"));
+        let (leader_key, campaign_revision) =
+            clients.campaign("seat", 0x2001, value).await.unwrap();
+        lines.push(format!("{leader_key:?} at {campaign_revision}"));
     }
-    lines.push(next().await);
+    lines.push(next_observation().await);
 
     let candidate = clients.clone();
     let second = tokio::spawn(async move { candidate.campaign("seat", 0x2002, "d").await });
     clients.wait_for_queue_length("seat", 2).await;
     lines.push(clients.resign(Some(first.clone())).await);
-    let (second, at) = second.await.unwrap().unwrap();
-    lines.push(format!("{second:?} at {at}"));
-    lines.push(next().await);
+    let (second, campaign_revision) = second.await.unwrap().unwrap();
+    lines.push(format!("{second:?} at {campaign_revision}"));
+    lines.push(next_observation().await);
 
     // A candidate that has resigned cannot proclaim, and resigning is idempotent.
     lines.push(clients.proclaim(Some(first.clone()), "x").await);
@@ -283,11 +284,11 @@ async fn election_transcript(member: &Member) -> Vec<String> {
     clients.revoke(0x2002).await;
     lines.push(clients.leader("seat").await);
     // The election has no leader now. The Observe stream stays open, and reports the next leader.
-    let (third, at) = clients.campaign("seat", 0x2003, "").await.unwrap();
-    lines.push(format!("{third:?} at {at}"));
-    lines.push(next().await);
-    let unknown = clients.campaign("seat", 0x7777, "x").await.unwrap_err();
-    lines.push(describe_status(&unknown));
+    let (third, campaign_revision) = clients.campaign("seat", 0x2003, "").await.unwrap();
+    lines.push(format!("{third:?} at {campaign_revision}"));
+    lines.push(next_observation().await);
+    let unknown_lease_error = clients.campaign("seat", 0x7777, "x").await.unwrap_err();
+    lines.push(describe_status(&unknown_lease_error));
     lines
 }
 
@@ -323,11 +324,11 @@ async fn the_lock_service_interoperates_with_etcdctl_lock() {
         let mut lock_key = String::new();
         BufReader::new(etcdctl.stdout.take().unwrap()).read_line(&mut lock_key).unwrap();
         assert!(lock_key.starts_with("name/"), "{lock_key}");
-        let ours = clients.lock_in_background(b"name", 0);
+        let service_waiter = clients.lock_in_background(b"name", 0);
         clients.wait_for_queue_length("name", 2).await;
-        assert!(!ours.is_finished(), "etcdctl has the lock");
+        assert!(!service_waiter.is_finished(), "etcdctl has the lock");
         clients.unlock(lock_key.trim().as_bytes()).await.unwrap();
-        ours.await.unwrap().unwrap();
+        service_waiter.await.unwrap().unwrap();
         etcdctl.kill().unwrap();
         etcdctl.wait().unwrap();
     })

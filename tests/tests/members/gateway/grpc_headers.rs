@@ -33,12 +33,12 @@ async fn send(member: &Member, method: &str, timeout: Option<&str>) -> String {
     if head.headers.contains_key("date") {
         description.push_str(" with a date");
     }
-    let mut bytes = 0;
+    let mut body_len = 0;
     while let Some(Ok(data)) = body.data().await {
-        bytes += data.len();
+        body_len += data.len();
     }
     let trailers = body.trailers().await.ok().flatten().unwrap_or_default();
-    description.push_str(&format!(" {} a body", if bytes > 0 { "with" } else { "without" }));
+    description.push_str(&format!(" {} a body", if body_len > 0 { "with" } else { "without" }));
     for headers in [&head.headers, &trailers] {
         description.push_str(&grpc_fields(headers));
     }

@@ -54,25 +54,25 @@ fn mask_parse_error(text: String) -> String {
 pub fn normalize(text: &str, address: &str) -> String {
     let text = mask_parse_error(text.replace(address, "ADDRESS"));
     let mut out = String::with_capacity(text.len());
-    let mut quoted = false;
+    let mut in_string = false;
     let mut escaped = false;
     for character in text.chars() {
-        let is_extra_space = !quoted && character == ' ' && out.ends_with(',');
+        let is_extra_space = !in_string && character == ' ' && out.ends_with(',');
         if !is_extra_space {
             out.push(character);
         }
         if character == '"' && !escaped {
-            quoted = !quoted;
+            in_string = !in_string;
         }
-        escaped = quoted && character == '\\' && !escaped;
+        escaped = in_string && character == '\\' && !escaped;
     }
     for field in VARYING_FIELDS {
         let string_prefix = format!("\"{field}\":\"");
         let prefix = format!("\"{field}\":");
         let mut rest = std::mem::take(&mut out);
-        while let Some(at) = rest.find(&prefix) {
-            let is_string = rest[at..].starts_with(&string_prefix);
-            let start = at + if is_string { string_prefix.len() } else { prefix.len() };
+        while let Some(field_start) = rest.find(&prefix) {
+            let is_string = rest[field_start..].starts_with(&string_prefix);
+            let start = field_start + if is_string { string_prefix.len() } else { prefix.len() };
             let end = rest[start..]
                 .find(|character: char| !character.is_ascii_alphanumeric() && character != '.')
                 .map_or(rest.len(), |length| start + length);
@@ -154,7 +154,7 @@ pub fn post(path: &str, body: &str) -> HttpRequest {
 
 /// `(path under /v3/, body)`. These run in order on one store.
 #[rustfmt::skip]
-const UNARY: &[(&str, &str)] = &[
+const REQUESTS: &[(&str, &str)] = &[
     // Key-value
     ("kv/range", r#"{"key":"YQ=="}"#),
     ("kv/put", r#"{"key":"YQ==","value":"Yg=="}"#),
@@ -301,7 +301,7 @@ async fn every_route_matches_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
         let requests: Vec<_> =
-            UNARY.iter().map(|(path, body)| post(&format!("/v3/{path}"), body)).collect();
+            REQUESTS.iter().map(|(path, body)| post(&format!("/v3/{path}"), body)).collect();
         compare(&etcd, &ours, &requests).await;
     })
     .await;
@@ -365,14 +365,14 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
 async fn stream_lines(
     member: &Member,
     request: HttpRequest,
-    lines: usize,
+    line_count: usize,
     on_open: impl AsyncFnOnce(),
 ) -> Vec<String> {
     let address = member.address();
     let mut stream = request.open(&address).await;
     let mut transcript = vec![format!("{} {:?}", stream.status, stream.header("content-type"))];
     on_open().await;
-    for _ in 0..lines {
+    for _ in 0..line_count {
         let line = stream.line().await.unwrap_or_else(|| "END".into());
         transcript.push(normalize(&line, &address));
     }
@@ -383,25 +383,28 @@ async fn stream_transcript(member: &Member) -> Vec<String> {
     let client = member.client();
     let mut transcript = Vec::new();
     let create = r#"{"create_request":{"key":"YQ==","range_end":"Yw==","prev_kv":true}}"#;
-    let changes = async || {
+    let make_changes = async || {
         client.put("a", "1").await.unwrap();
         client.put("a", "<2>").await.unwrap();
         client.put("b", "").await.unwrap();
         let body = r#"{"key":"YQ==","range_end":"Yw=="}"#;
         post("/v3/kv/deleterange", body).send(&member.address()).await;
     };
-    transcript.extend(stream_lines(member, post("/v3/watch", create), 5, changes).await);
+    transcript.extend(stream_lines(member, post("/v3/watch", create), 5, make_changes).await);
     // Watch from an earlier revision, and give enum values by name.
-    let past = r#"{"createRequest":{"key":"YQ==","startRevision":"2","filters":["NODELETE"],"watch_id":"7","progress_notify":true}}"#;
-    transcript.extend(stream_lines(member, post("/v3/watch", past), 2, async || {}).await);
+    let historical_watch = r#"{"createRequest":{"key":"YQ==","startRevision":"2","filters":["NODELETE"],"watch_id":"7","progress_notify":true}}"#;
+    transcript
+        .extend(stream_lines(member, post("/v3/watch", historical_watch), 2, async || {}).await);
     // Two watches in one body.
-    let two = format!("{create}\n{}", r#"{"create_request":{"key":"eA==","watch_id":5}}"#);
-    transcript.extend(stream_lines(member, post("/v3/watch", &two), 2, async || {}).await);
-    let rejected = r#"{"create_request":{"key":"Yg==","range_end":"YQ=="}}"#;
-    transcript.extend(stream_lines(member, post("/v3/watch", rejected), 1, async || {}).await);
-    let compacted = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
+    let two_watches = format!("{create}\n{}", r#"{"create_request":{"key":"eA==","watch_id":5}}"#);
+    transcript.extend(stream_lines(member, post("/v3/watch", &two_watches), 2, async || {}).await);
+    let reversed_range = r#"{"create_request":{"key":"Yg==","range_end":"YQ=="}}"#;
+    transcript
+        .extend(stream_lines(member, post("/v3/watch", reversed_range), 1, async || {}).await);
+    let compacted_watch = r#"{"create_request":{"key":"YQ==","start_revision":1}}"#;
     post("/v3/kv/compaction", r#"{"revision":4}"#).send(&member.address()).await;
-    transcript.extend(stream_lines(member, post("/v3/watch", compacted), 2, async || {}).await);
+    transcript
+        .extend(stream_lines(member, post("/v3/watch", compacted_watch), 2, async || {}).await);
     let election = r#"{"name":"c2VhdA=="}"#;
     post("/v3/lease/grant", r#"{"TTL":60,"ID":255}"#).send(&member.address()).await;
     let campaign = r#"{"name":"c2VhdA==","lease":"255","value":"PDE+"}"#;
@@ -490,8 +493,8 @@ async fn origins_and_hosts_are_checked_as_in_etcd() {
             requests.push(HttpRequest::new("OPTIONS", "/v3/kv/put").header("Host", host));
         }
         compare(&etcd, &ours, &requests).await;
-        let rejected = HttpRequest::new("GET", "/version").header("Host", "evil.example:1");
-        let page = rejected.send(&ours.address()).await.text();
+        let bad_host_request = HttpRequest::new("GET", "/version").header("Host", "evil.example:1");
+        let page = bad_host_request.send(&ours.address()).await.text();
         for part in ["\"evil.example\"", "--host-whitelist"] {
             assert!(page.contains(part), "{part}: {page}");
         }
@@ -517,24 +520,24 @@ async fn a_disabled_gateway_has_no_routes() {
 async fn patroni_requests_match_etcd() {
     with_test_timeout(async {
         let [etcd, ours] = start_both(&[]).await;
-        let leader = "L3NlcnZpY2UvZGIvbGVhZGVy";
+        let leader_key = "L3NlcnZpY2UvZGIvbGVhZGVy";
         let steps = [
             HttpRequest::new("GET", "/version"),
             post("/v3/maintenance/status", "{}"),
             post("/v3/cluster/member/list", "{}"),
             post("/v3/lease/grant", r#"{"TTL":30,"ID":77}"#),
             post("/v3/kv/txn", &format!(
-                r#"{{"compare":[{{"target":"CREATE","create_revision":"0","key":"{leader}"}}],"success":[{{"request_put":{{"key":"{leader}","value":"bm9kZTE=","lease":"77"}}}}],"failure":[]}}"#
+                r#"{{"compare":[{{"target":"CREATE","create_revision":"0","key":"{leader_key}"}}],"success":[{{"request_put":{{"key":"{leader_key}","value":"bm9kZTE=","lease":"77"}}}}],"failure":[]}}"#
             )),
             post("/v3/kv/txn", &format!(
-                r#"{{"compare":[{{"target":"CREATE","create_revision":"0","key":"{leader}"}}],"success":[{{"request_put":{{"key":"{leader}","value":"bm9kZTI="}}}}],"failure":[]}}"#
+                r#"{{"compare":[{{"target":"CREATE","create_revision":"0","key":"{leader_key}"}}],"success":[{{"request_put":{{"key":"{leader_key}","value":"bm9kZTI="}}}}],"failure":[]}}"#
             )),
             post("/v3/kv/range", r#"{"key":"L3NlcnZpY2UvZGIv","range_end":"L3NlcnZpY2UvZGIw","serializable":false}"#),
             post("/v3/lease/keepalive", r#"{"ID":"77"}"#),
             post("/v3/kv/txn", &format!(
-                r#"{{"compare":[{{"target":"MOD","mod_revision":"2","key":"{leader}"}}],"success":[{{"request_put":{{"key":"L3NlcnZpY2UvZGIvc3RhdHVz","value":"e30="}}}}],"failure":[]}}"#
+                r#"{{"compare":[{{"target":"MOD","mod_revision":"2","key":"{leader_key}"}}],"success":[{{"request_put":{{"key":"L3NlcnZpY2UvZGIvc3RhdHVz","value":"e30="}}}}],"failure":[]}}"#
             )),
-            post("/v3/kv/deleterange", &format!(r#"{{"key":"{leader}"}}"#)),
+            post("/v3/kv/deleterange", &format!(r#"{{"key":"{leader_key}"}}"#)),
             post("/v3/lease/revoke", r#"{"ID":"77"}"#),
             post("/v3/lease/keepalive", r#"{"ID":"77"}"#),
         ];
@@ -569,7 +572,7 @@ async fn apisix_requests_match_etcd() {
 }
 
 fn decoded_length(base64: &str) -> usize {
-    base64.len() / 4 * 3 - base64.chars().rev().take_while(|end| *end == '=').count()
+    base64.len() / 4 * 3 - base64.chars().rev().take_while(|character| *character == '=').count()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -587,8 +590,8 @@ async fn a_snapshot_stream_ends_with_its_digest() {
                 let line: serde_json::Value = serde_json::from_str(&line).unwrap();
                 let blob = line["result"]["blob"].as_str().unwrap();
                 lengths.push(decoded_length(blob));
-                let left = line["result"]["remaining_bytes"].as_str().unwrap_or("0");
-                remaining.push(left.parse::<usize>().unwrap());
+                let remaining_bytes = line["result"]["remaining_bytes"].as_str().unwrap_or("0");
+                remaining.push(remaining_bytes.parse::<usize>().unwrap());
             }
             assert_eq!(lengths.pop(), Some(32), "the last chunk must be a SHA-256 digest");
             assert_eq!(remaining[0], lengths[1..].iter().sum::<usize>());
@@ -613,8 +616,9 @@ async fn an_http2_error_waits_for_the_request_body() {
                 .unwrap();
             let mut client = client.ready().await.unwrap();
             let (mut response, mut body) = client.send_request(request, false).unwrap();
-            let early = tokio::time::timeout(Duration::from_millis(200), &mut response).await;
-            assert!(early.is_err(), "{path}: {early:?}");
+            let early_response =
+                tokio::time::timeout(Duration::from_millis(200), &mut response).await;
+            assert!(early_response.is_err(), "{path}: {early_response:?}");
             body.send_data("hello".into(), true).unwrap();
             assert_eq!(response.await.unwrap().status(), status, "{path}");
         }
@@ -644,8 +648,12 @@ async fn gateway_requests_share_one_stream_limit() {
             let response = request.send(&address);
             tokio::pin!(response);
             let timeout = scaled_timeout(Duration::from_secs(1));
-            let early = tokio::time::timeout(timeout, &mut response).await;
-            assert!(early.is_err(), "{:?}", early.map(|response| response.text()));
+            let early_response = tokio::time::timeout(timeout, &mut response).await;
+            assert!(
+                early_response.is_err(),
+                "{:?}",
+                early_response.map(|response| response.text())
+            );
             watches.pop();
             assert_eq!(response.await.status, 200);
             assert_eq!(get().send(&address).await.status, 200);

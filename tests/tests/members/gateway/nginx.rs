@@ -37,13 +37,13 @@ impl Proxy {
             .iter()
             .map(|name| format!("{name}_temp_path {path}/{name};\n"))
             .collect();
-        let member = member.address();
+        let upstream = member.address();
         let settings = format!(
             "daemon off;\nmaster_process off;\npid {path}/pid;\nerror_log {path}/errors;\n\
              events {{}}\n\
              http {{\naccess_log off;\n{temp_paths}\
              server {{\nlisten {address};\n\
-             location / {{ proxy_pass http://{member}; proxy_http_version 1.1; }}\n}}\n}}\n"
+             location / {{ proxy_pass http://{upstream}; proxy_http_version 1.1; }}\n}}\n}}\n"
         );
         let file = dir.path().join("nginx.conf");
         std::fs::write(&file, settings).unwrap();

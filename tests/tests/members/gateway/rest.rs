@@ -60,11 +60,11 @@ async fn binary_keys_and_values_round_trip() {
         assert_eq!(created.status, 201, "{}", created.text());
         assert_eq!(created.header("location"), Some("/kv/a/b%20c%FF"));
         assert_eq!(etag(&created), "\"2\"");
-        let found = api.get("/kv/a/b%20c%ff").await;
-        assert_eq!((found.status, &found.body[..]), (200, &value[..]));
-        assert_eq!(etag(&found), "\"2\"");
-        assert_eq!(found.header("content-type"), Some("application/octet-stream"));
-        assert_eq!(found.header("metastore-version"), Some("1"));
+        let get_response = api.get("/kv/a/b%20c%ff").await;
+        assert_eq!((get_response.status, &get_response.body[..]), (200, &value[..]));
+        assert_eq!(etag(&get_response), "\"2\"");
+        assert_eq!(get_response.header("content-type"), Some("application/octet-stream"));
+        assert_eq!(get_response.header("metastore-version"), Some("1"));
         let changed = api.put("/kv/a/b%20c%ff", b"", &[]).await;
         assert_eq!((changed.status, etag(&changed)), (204, "\"3\"".into()));
         let old = api.get("/kv/a/b%20c%ff?revision=2").await;
@@ -98,8 +98,8 @@ async fn conditional_requests_compare_revisions() {
         assert_eq!(changed.status, 204, "{}", changed.text());
         assert_error(&api.put("/kv/k", b"x", &[("If-Match", &etag(&created))]).await, 412);
         // Any one of several ETags may match.
-        let several = format!("\"1\", {}", etag(&changed));
-        let changed = api.put("/kv/k", b"3", &[("If-Match", &several)]).await;
+        let two_etags = format!("\"1\", {}", etag(&changed));
+        let changed = api.put("/kv/k", b"3", &[("If-Match", &two_etags)]).await;
         assert_eq!(changed.status, 204, "{}", changed.text());
         assert_error(&api.put("/kv/k", b"x", &[("If-None-Match", &etag(&changed))]).await, 412);
         assert_error(&api.put("/kv/k", b"x", &[("If-Match", "2")]).await, 400);
@@ -107,8 +107,8 @@ async fn conditional_requests_compare_revisions() {
             HttpRequest::new("GET", "/kv/k").header("If-None-Match", &etag(&changed));
         let not_modified = api.send(not_modified).await;
         assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
-        let rejected = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
-        assert_error(&api.send(rejected).await, 412);
+        let stale_get = HttpRequest::new("GET", "/kv/k").header("If-Match", &etag(&created));
+        assert_error(&api.send(stale_get).await, 412);
         assert_error(&api.delete("/kv/k", &[("If-Match", &etag(&created))]).await, 412);
         let deleted = api.delete("/kv/k", &[("If-Match", &etag(&changed))]).await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
@@ -131,12 +131,12 @@ async fn pages_come_from_one_revision() {
         let page = first.json();
         assert_eq!(page["items"][1]["key"], "p/1");
         assert_eq!((&page["remaining"], &page["revision"]), (&3.into(), &7.into()));
-        let next = page["next"].as_str().unwrap().to_owned();
-        assert_eq!(first.header("link"), Some(format!("<{next}>; rel=\"next\"").as_str()));
+        let next_url = page["next"].as_str().unwrap().to_owned();
+        assert_eq!(first.header("link"), Some(format!("<{next_url}>; rel=\"next\"").as_str()));
         // Later pages do not reflect later changes.
         api.put("/kv/p/1x", b"", &[]).await;
         api.delete("/kv/p/4", &[]).await;
-        let second = api.get(&next).await.json();
+        let second = api.get(&next_url).await.json();
         let keys: Vec<_> =
             second["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
         assert_eq!(keys, ["p/2", "p/3"]);
@@ -174,8 +174,8 @@ async fn a_long_poll_returns_on_a_change() {
         tokio::time::sleep(Duration::from_millis(200)).await;
         assert!(!change_poll.is_finished() && !create_poll.is_finished());
         let changed = api.put("/kv/k", b"2", &[]).await;
-        let polled = change_poll.await.unwrap();
-        assert_eq!((polled.status, &polled.body[..]), (200, &b"2"[..]));
+        let poll_response = change_poll.await.unwrap();
+        assert_eq!((poll_response.status, &poll_response.body[..]), (200, &b"2"[..]));
         api.put("/kv/new", b"born", &[]).await;
         assert_eq!(create_poll.await.unwrap().text(), "born");
         let change_poll = poll("/kv/k?wait=15", &etag(&changed));
@@ -260,8 +260,8 @@ async fn a_key_with_a_ttl_expires() {
         assert_eq!(created.status, 201, "{}", created.text());
         assert_eq!(created.header("metastore-lease-ttl"), Some("5"));
         let lease = created.header("metastore-lease").unwrap().to_owned();
-        let found = api.get("/kv/k").await;
-        assert_eq!(found.header("metastore-lease"), Some(lease.as_str()));
+        let get_response = api.get("/kv/k").await;
+        assert_eq!(get_response.header("metastore-lease"), Some(lease.as_str()));
         let timeout = Duration::from_secs(20);
         eventually("the key expires with its lease", timeout, || async {
             match api.get("/kv/k").await.status {
@@ -272,11 +272,11 @@ async fn a_key_with_a_ttl_expires() {
         .await;
         assert_error(&api.get(&format!("/leases/{lease}")).await, 404);
 
-        let granted = api.send(HttpRequest::new("POST", "/leases?ttl=60")).await;
-        assert_eq!(granted.status, 201, "{}", granted.text());
-        let id = granted.json()["id"].as_str().unwrap().to_owned();
+        let grant_response = api.send(HttpRequest::new("POST", "/leases?ttl=60")).await;
+        assert_eq!(grant_response.status, 201, "{}", grant_response.text());
+        let id = grant_response.json()["id"].as_str().unwrap().to_owned();
         let lease_path = format!("/leases/{id}");
-        assert_eq!(granted.header("location"), Some(lease_path.as_str()));
+        assert_eq!(grant_response.header("location"), Some(lease_path.as_str()));
         assert_eq!(api.put(&format!("/kv/a%20b?lease={id}"), b"", &[]).await.status, 201);
         let lease = api.get(&lease_path).await.json();
         assert_eq!(lease["granted_ttl"], 60);
@@ -290,10 +290,10 @@ async fn a_key_with_a_ttl_expires() {
         assert_error(&api.put("/kv/k?lease=12345", b"", &[]).await, 404);
         assert_error(&api.put("/kv/k?lease=1&ttl=2", b"", &[]).await, 400);
         // A rejected write does not leak its lease.
-        let leases = HttpRequest::new("POST", "/v3/lease/leases").body("{}");
-        let before = api.send(leases.clone()).await.json()["leases"].clone();
+        let list_leases = HttpRequest::new("POST", "/v3/lease/leases").body("{}");
+        let leases_before = api.send(list_leases.clone()).await.json()["leases"].clone();
         assert_error(&api.put("/kv/k?ttl=60", b"", &[("If-Match", "*")]).await, 412);
-        assert_eq!(api.send(leases).await.json()["leases"], before);
+        assert_eq!(api.send(list_leases).await.json()["leases"], leases_before);
     })
     .await;
 }
@@ -316,16 +316,19 @@ async fn bad_requests_get_problem_details() {
         let preflight = HttpRequest::new("OPTIONS", "/kv/k").header("Origin", "http://a.example");
         let preflight = api.send(preflight).await;
         assert_eq!(preflight.status, 200);
-        let allowed = preflight.header("access-control-allow-headers").unwrap();
-        assert!(allowed.contains("if-match") && allowed.contains("last-event-id"));
+        let allowed_headers = preflight.header("access-control-allow-headers").unwrap();
+        assert!(allowed_headers.contains("if-match") && allowed_headers.contains("last-event-id"));
         let openapi = api.get("/openapi.json").await.json();
         assert_eq!(openapi["openapi"], "3.1.0");
         assert!(openapi["paths"]["/kv/{key}"]["put"].is_object());
 
         let builder = MemberBuilder::new(Binary::MetaStore).flag("--enable-http-api=false");
-        let disabled = builder.start().await;
+        let member_without_api = builder.start().await;
         let request = HttpRequest::new("GET", "/kv/k");
-        assert_eq!(request.send(&disabled.address()).await.text(), "404 page not found\n");
+        assert_eq!(
+            request.send(&member_without_api.address()).await.text(),
+            "404 page not found\n"
+        );
     })
     .await;
 }

@@ -30,7 +30,7 @@ async fn send(stream: &mut HttpStream, text: &str) {
 
 /// Returns the next text frame, or `None` if the server closes the connection.
 async fn receive(stream: &mut HttpStream) -> Option<String> {
-    let reading = async {
+    let read_frame = async {
         let mut head = [0; 2];
         stream.reader.read_exact(&mut head).await.ok()?;
         if head[0] & 0x0f != 1 {
@@ -45,7 +45,7 @@ async fn receive(stream: &mut HttpStream) -> Option<String> {
         stream.reader.read_exact(&mut text).await.ok()?;
         Some(String::from_utf8(text).unwrap())
     };
-    tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), reading)
+    tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), read_frame)
         .await
         .expect("a frame in time")
 }
@@ -77,8 +77,8 @@ async fn transcript(member: &Member) -> Vec<String> {
     transcript.push(stream.status.to_string());
     transcript.extend(receive(&mut stream).await);
     transcript.push(format!("closed: {}", receive(&mut stream).await.is_none()));
-    let rejected = versioned_handshake("/v3/watch", "12");
-    transcript.push(format!("{:?}", rejected.send(&address).await.status));
+    let bad_version_handshake = versioned_handshake("/v3/watch", "12");
+    transcript.push(format!("{:?}", bad_version_handshake.send(&address).await.status));
     transcript.iter().map(|text| normalize(text, &address)).collect()
 }
 

@@ -26,11 +26,11 @@ impl ArchiveFixture {
 
     /// Asserts that the archive has every revision from 2 on exactly once.
     async fn assert_all_archived(&self) {
-        let newest = self.revision().await;
-        assert_eq!(self.wait_for_archive(newest).await["gaps"], 0);
+        let newest_revision = self.revision().await;
+        assert_eq!(self.wait_for_archive(newest_revision).await["gaps"], 0);
         let revisions: Vec<_> =
             self.log("").iter().map(|line| line["revision"].as_i64().unwrap()).collect();
-        assert!(revisions.iter().copied().eq(2..=newest), "{revisions:?}");
+        assert!(revisions.iter().copied().eq(2..=newest_revision), "{revisions:?}");
     }
 
     /// Starts an archiver, and waits for its first snapshot.
@@ -68,30 +68,30 @@ impl ArchiveFixture {
 
 /// Writes a key in a loop until aborted. The returned atomic holds the last acknowledged revision.
 fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
-    let acknowledged = Arc::new(AtomicI64::new(0));
-    let last = acknowledged.clone();
+    let acked_revision = Arc::new(AtomicI64::new(0));
+    let writer_acked_revision = acked_revision.clone();
     let task = tokio::spawn(async move {
         while let Ok(revision) = client.put("load", "x").await {
-            last.store(revision, Ordering::Relaxed);
+            writer_acked_revision.store(revision, Ordering::Relaxed);
             sleep(Duration::from_millis(5)).await;
         }
     });
-    (task, acknowledged)
+    (task, acked_revision)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn compacted_keys_are_restored_from_an_encrypted_archive() {
     with_test_timeout(async {
         let mut setup = ArchiveFixture::new().await;
-        let from = setup.source_flag();
+        let from_flag = setup.source_flag();
         setup.use_age_key(0);
         setup.put("a/untouched", "top secret").await;
         setup.put("a/changed", "first").await;
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.put_and_archive("a/changed", "top secret too").await;
         let expected = setup.keys("a/").await;
-        let deleted = setup.delete_prefix("a/").await;
-        setup.wait_for_archive(deleted).await;
+        let delete_revision = setup.delete_prefix("a/").await;
+        setup.wait_for_archive(delete_revision).await;
         setup.wait_for_archive(setup.advance_and_compact().await).await;
 
         let log = setup.log("a/");
@@ -118,7 +118,10 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         let snapshot = &setup.files("000001/snapshots")[0];
         archiver.stop();
         fs::rename(snapshot, setup.path("snapshot")).unwrap();
-        setup.assert_prints(&["undo", "prefix=a/", &from, "--yes"], &format!("revision {deleted}"));
+        setup.assert_prints(
+            &["undo", "prefix=a/", &from_flag, "--yes"],
+            &format!("revision {delete_revision}"),
+        );
         assert_eq!(setup.keys("a/").await, expected);
 
         // The undo replays from the snapshot, because the cluster has compacted past the last archived revision.
@@ -126,7 +129,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.delete_prefix("a/").await;
         setup.advance_and_compact().await;
         setup.assert_prints(
-            &["undo", "prefix=a/", &from, "--yes"],
+            &["undo", "prefix=a/", &from_flag, "--yes"],
             "later deletions are not archived",
         );
         assert_eq!(setup.keys("a/").await, expected);
@@ -135,7 +138,7 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
         setup.run(&[
             "undo",
             "key=a/changed",
-            &format!("{from}/000001/snapshots/{name}"),
+            &format!("{from_flag}/000001/snapshots/{name}"),
             "--exact",
             "--yes",
         ]);
@@ -145,10 +148,10 @@ async fn compacted_keys_are_restored_from_an_encrypted_archive() {
             assert!(fs::read(file).unwrap().starts_with(b"age-encryption.org/"));
         }
         setup.use_age_key(1);
-        setup.assert_fails(&["log", "prefix=a/", &from], "another key");
+        setup.assert_fails(&["log", "prefix=a/", &from_flag], "another key");
         setup.start_archiver("wrong-key", &[]).wait_for_log("use the right --age-key-file").await;
         setup.flags.clear();
-        setup.assert_fails(&["log", "prefix=a/", &from], "use --age-key-file");
+        setup.assert_fails(&["log", "prefix=a/", &from_flag], "use --age-key-file");
         // An archiver that lacks the encryption key must not continue in plaintext.
         setup.start_archiver("no-key", &[]).wait_for_log("use --age-key-file").await;
         assert!(setup.files("000002").is_empty());
@@ -171,7 +174,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let (writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::iteration_multiplier() {
             let pause = Duration::from_millis(random.random_range(100..1000));
-            let number = random.random_range(0..2);
+            let archiver_index = random.random_range(0..2);
             match random.random_range(0..4) {
                 0 => {
                     setup.disconnect_bucket();
@@ -179,16 +182,19 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
                     setup.reconnect_bucket();
                 }
                 1 => {
-                    archivers[number].signal(Signal::STOP);
+                    archivers[archiver_index].signal(Signal::STOP);
                     sleep(pause * 3).await;
-                    archivers[number].signal(Signal::CONT);
+                    archivers[archiver_index].signal(Signal::CONT);
                 }
                 fault => {
-                    archivers.remove(number);
+                    archivers.remove(archiver_index);
                     if fault == 2 {
-                        let _ = fs::remove_dir_all(setup.path(&number.to_string()));
+                        let _ = fs::remove_dir_all(setup.path(&archiver_index.to_string()));
                     }
-                    archivers.insert(number, setup.start_archiver(&number.to_string(), &flags));
+                    archivers.insert(
+                        archiver_index,
+                        setup.start_archiver(&archiver_index.to_string(), &flags),
+                    );
                 }
             }
             sleep(pause).await;
@@ -210,9 +216,9 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
         setup.delete_prefix("a").await;
         setup.put("clock", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
-        let from = setup.source_flag();
-        setup.assert_prints(&["undo", "key=a", &from, &restore_point, "--dry-run"], "create");
-        setup.run(&["undo", "key=a", &from, "--yes"]);
+        let from_flag = setup.source_flag();
+        setup.assert_prints(&["undo", "key=a", &from_flag, &restore_point, "--dry-run"], "create");
+        setup.run(&["undo", "key=a", &from_flag, "--yes"]);
         assert_eq!(setup.keys("a").await["a"].0, "old");
     })
     .await;
@@ -222,23 +228,27 @@ async fn a_new_archive_does_not_hide_earlier_deletions_in_the_cluster() {
 async fn an_incident_can_span_the_end_of_the_archive() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let from = setup.source_flag();
+        let from_flag = setup.source_flag();
         setup.put("a/1", "").await;
-        let intact = setup.put("a/2", "").await;
+        let before_incident = setup.put("a/2", "").await;
         let archiver = setup.start_synced_archiver(&[]).await;
         setup.wait_for_archive(setup.delete_prefix("a/1").await).await;
         archiver.stop();
         setup.delete_prefix("a/2").await;
-        let plan = setup.run(&["undo", "prefix=a/", &from, "--dry-run"]);
-        assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
-        setup.assert_fails(&["export", &from, &setup.path("buckets")], "is not a regular file");
+        let plan = setup.run(&["undo", "prefix=a/", &from_flag, "--dry-run"]);
+        assert_contains(&plan, &format!("The undo goes back to revision {before_incident}:"));
+        setup
+            .assert_fails(&["export", &from_flag, &setup.path("buckets")], "is not a regular file");
 
-        let at = format!("--at={}", setup.put("b", "").await);
+        let at_flag = format!("--at={}", setup.put("b", "").await);
         setup.delete_prefix("b").await;
         setup.put("other", "").await;
         setup.advance_and_compact().await;
-        setup.assert_fails(&["undo", "key=b", &from], "later deletions are not archived");
-        setup.assert_fails(&["undo", "key=b", &from, &at], "wait for the archiver's next upload");
+        setup.assert_fails(&["undo", "key=b", &from_flag], "later deletions are not archived");
+        setup.assert_fails(
+            &["undo", "key=b", &from_flag, &at_flag],
+            "wait for the archiver's next upload",
+        );
     })
     .await;
 }
@@ -248,7 +258,7 @@ async fn an_incident_can_span_several_files() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         setup.put("a/1", "").await;
-        let intact = setup.put("a/2", "").await;
+        let before_incident = setup.put("a/2", "").await;
         let _archiver = setup.start_synced_archiver(&[]).await;
         setup.delete_prefix("a/1").await;
         setup.put_and_archive("other", "").await;
@@ -256,7 +266,7 @@ async fn an_incident_can_span_several_files() {
         setup.put("other", "").await;
         setup.wait_for_archive(setup.advance_and_compact().await).await;
         let plan = setup.run(&["undo", "prefix=a/", &setup.source_flag(), "--dry-run"]);
-        assert_contains(&plan, &format!("The undo goes back to revision {intact}:"));
+        assert_contains(&plan, &format!("The undo goes back to revision {before_incident}:"));
     })
     .await;
 }
@@ -270,9 +280,9 @@ async fn the_reported_archive_end_time_is_a_valid_restore_point() {
         // While no key changes, the archive's end time advances only when the archiver writes `heartbeat.json`.
         for _ in 0..5 {
             sleep(Duration::from_millis(300)).await;
-            let until = archiver.status()["until"].as_str().unwrap().to_owned();
-            let exported = setup.export_at(&until);
-            assert!(exported.as_ref().is_ok_and(|found| *found <= revision), "{exported:?}");
+            let end_time = archiver.status()["until"].as_str().unwrap().to_owned();
+            let exported = setup.export_at(&end_time);
+            assert!(exported.as_ref().is_ok_and(|actual| *actual <= revision), "{exported:?}");
         }
     })
     .await;
@@ -364,26 +374,33 @@ async fn a_full_spool_loses_no_changes() {
 async fn a_gap_is_reported_and_its_revisions_cannot_be_restored() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let from = setup.source_flag();
+        let from_flag = setup.source_flag();
         let archiver = setup.start_synced_archiver(&[]).await;
-        let archived = setup.put("a/1", "old").await;
+        let archived_revision = setup.put("a/1", "old").await;
         let expected = setup.keys("a/").await;
-        setup.wait_for_archive(archived).await;
+        setup.wait_for_archive(archived_revision).await;
         archiver.stop();
-        let lost = setup.delete_prefix("a/").await;
-        let next = setup.advance_and_compact().await;
+        let gap_start = setup.delete_prefix("a/").await;
+        let gap_end = setup.advance_and_compact().await;
         let archiver = setup.start_archiver("archiver", &[]);
-        let status = setup.wait_for_archive(next).await;
-        let reason =
-            format!("the revisions {lost} to {next} were compacted before they were archived");
+        let status = setup.wait_for_archive(gap_end).await;
+        let reason = format!(
+            "the revisions {gap_start} to {gap_end} were compacted before they were archived"
+        );
         assert_eq!(
             (&status["gaps"], &status["timelines"][1]["reason"]),
             (&1.into(), &reason.as_str().into())
         );
-        setup.assert_export_fails(&lost.to_string(), &reason);
-        assert_eq!(setup.export_at(&archived.to_string()), Ok(archived));
-        setup.assert_fails(&["undo", "prefix=a/", &from], "the archive has a gap before that");
-        setup.run(&["undo", "prefix=a/", &from, "--yes", &format!("--at={archived}")]);
+        setup.assert_export_fails(&gap_start.to_string(), &reason);
+        assert_eq!(setup.export_at(&archived_revision.to_string()), Ok(archived_revision));
+        setup.assert_fails(&["undo", "prefix=a/", &from_flag], "the archive has a gap before that");
+        setup.run(&[
+            "undo",
+            "prefix=a/",
+            &from_flag,
+            "--yes",
+            &format!("--at={archived_revision}"),
+        ]);
         assert_eq!(setup.keys("a/").await, expected);
         wait_until("the archiver reports the gap", || archiver.status()["gaps"] == 1).await;
     })
@@ -491,18 +508,18 @@ async fn another_clusters_archiver_waits_until_the_first_has_stopped() {
 async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_gap() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let from = setup.source_flag();
+        let from_flag = setup.source_flag();
         let _archiver = setup.start_synced_archiver(&[]).await;
         for value in ["2", "3", "4", "5"] {
             setup.put_and_archive("a", value).await;
         }
-        let verify = ["status", "--verify", &from];
+        let verify = ["status", "--verify", &from_flag];
         setup.assert_prints(&verify, "all files are intact");
         let snapshot = setup.files("000001/snapshots").remove(0);
-        let intact = fs::read(&snapshot).unwrap();
-        fs::write(&snapshot, &intact[..intact.len() / 2]).unwrap();
+        let intact_bytes = fs::read(&snapshot).unwrap();
+        fs::write(&snapshot, &intact_bytes[..intact_bytes.len() / 2]).unwrap();
         setup.assert_fails(&verify, "000001/snapshots/");
-        fs::write(&snapshot, intact).unwrap();
+        fs::write(&snapshot, intact_bytes).unwrap();
 
         let files = setup.files("000001/changes");
         let mut damaged = fs::read(&files[1]).unwrap();
@@ -511,7 +528,7 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
         fs::write(&files[1], damaged).unwrap();
         setup.assert_export_fails("5", "is missing revisions 3 to 3: cannot read");
         fs::remove_file(&files[1]).unwrap();
-        let log = setup.try_run(&["log", "key=a", &from]).unwrap_err();
+        let log = setup.try_run(&["log", "key=a", &from_flag]).unwrap_err();
         assert_contains(&log, "is missing revisions 3 to 3");
         let revisions = log.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
         assert_eq!(revisions.collect::<Vec<i64>>(), [2, 4, 5]);
@@ -524,8 +541,8 @@ async fn a_damaged_or_missing_file_is_reported_and_the_next_snapshot_ends_the_ga
             .await;
         let revision = setup.put_and_archive("a", "6").await;
         assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
-        let copy = restore_metastore(&setup.path("export.db")).await;
-        ctl(&copy, &["user", "get", "ann"]);
+        let restored_member = restore_metastore(&setup.path("export.db")).await;
+        ctl(&restored_member, &["user", "get", "ann"]);
     })
     .await;
 }
@@ -541,23 +558,25 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         let flags = ["--retention=2s", "--merge-interval=100ms", "--shorten-retention"];
         let archiver = setup.start_synced_archiver(&flags).await;
         let (writer, _) = spawn_writer(setup.client.clone());
-        let first = eventually("files are merged", TIMEOUT, || async {
+        let first_merged_file = eventually("files are merged", TIMEOUT, || async {
             setup.files("000002/hours").first().cloned().ok_or(String::new())
         })
         .await;
         wait_until("old files are deleted", || {
-            !first.exists() && setup.files("000001/snapshots").is_empty()
+            !first_merged_file.exists() && setup.files("000001/snapshots").is_empty()
         })
         .await;
         writer.abort();
-        let newest = setup.put_and_archive("last", "").await;
+        let newest_revision = setup.put_and_archive("last", "").await;
         archiver.wait_for_log("deleted an expired file file=\"000001/snapshots/").await;
         archiver.stop();
         let status = setup.status().unwrap();
-        let oldest = status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
-            .as_i64()
-            .unwrap();
-        for revision in [oldest, (oldest + newest) / 2, newest] {
+        let oldest_revision =
+            status["timelines"].as_array().unwrap().last().unwrap()["fromRevision"]
+                .as_i64()
+                .unwrap();
+        for revision in [oldest_revision, (oldest_revision + newest_revision) / 2, newest_revision]
+        {
             assert_eq!(setup.export_at(&revision.to_string()), Ok(revision));
         }
         setup.assert_export_fails("2", "older than");
@@ -576,14 +595,15 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         setup.put_and_archive("a", "").await;
         cluster.members[0].kill();
         retry("there is a leader", TIMEOUT, || setup.client.put("a", "")).await;
-        let (writer, acknowledged) = spawn_writer(setup.client.clone());
-        let archived = eventually("the archiver fails over to another member", TIMEOUT, || async {
-            setup.status()?["revision"]
-                .as_i64()
-                .filter(|revision| *revision > 20)
-                .ok_or(String::new())
-        })
-        .await;
+        let (writer, acked_revision) = spawn_writer(setup.client.clone());
+        let archived_revision =
+            eventually("the archiver fails over to another member", TIMEOUT, || async {
+                setup.status()?["revision"]
+                    .as_i64()
+                    .filter(|revision| *revision > 20)
+                    .ok_or(String::new())
+            })
+            .await;
         cluster.members[1].kill();
         setup.member.signal(Signal::KILL);
         drop(archiver);
@@ -592,7 +612,9 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         setup.run(&["export", &setup.source_flag(), &setup.path("export.db")]);
         let (pair, revision) =
             restore_metastore(&setup.path("export.db")).await.client().get("load").await.unwrap();
-        assert!((archived..=acknowledged.load(Ordering::Relaxed) + 1).contains(&revision));
+        assert!(
+            (archived_revision..=acked_revision.load(Ordering::Relaxed) + 1).contains(&revision)
+        );
         let pair = pair.unwrap();
         assert_eq!(
             (pair.mod_revision, pair.version),
@@ -608,28 +630,29 @@ async fn each_member_serves_the_archive_lag_and_key_history_to_the_web_ui() {
         let mut cluster = metastore_tests::Cluster::start(Binary::MetaStore, 3).await;
         let setup = ArchiveFixture::with_member(cluster.members.pop().unwrap());
         // This member is not among the archiver's endpoints.
-        let other = cluster.members[0].address();
+        let other_address = cluster.members[0].address();
         let get = |path: &str| {
-            serde_json::from_str::<Value>(&metastore_tests::http::get(&other, path).text()).unwrap()
+            serde_json::from_str::<Value>(&metastore_tests::http::get(&other_address, path).text())
+                .unwrap()
         };
         assert_eq!(get("/recent.json?seconds=0")["history"], Value::Null);
         let _archiver = setup.start_synced_archiver(&[]).await;
         let lease = setup.grant(600).await;
         setup.put("a", "1").await;
-        let last = setup.put_with_lease("a", "2", lease).await;
+        let last_put_revision = setup.put_with_lease("a", "2", lease).await;
         setup.revoke(lease).await;
-        setup.wait_for_archive(last + 1).await;
+        setup.wait_for_archive(last_put_revision + 1).await;
         setup.wait_for_archive(setup.advance_and_compact().await).await;
 
         let plan = eventually("the archiver serves this member", TIMEOUT, || async {
             Some(get("/history.json?key=a"))
-                .filter(|plan| plan["deleted_revision"] == last + 1)
+                .filter(|plan| plan["deleted_revision"] == last_put_revision + 1)
                 .ok_or(String::new())
         })
         .await;
         assert_contains(plan["plan"].as_str().unwrap(), "the lease has expired");
         assert_eq!(plan["can_undo"], false);
-        let older = get(&format!("/history.json?key=a&before={last}"));
+        let older = get(&format!("/history.json?key=a&before={last_put_revision}"));
         assert!(
             older["versions"][0]["value"] == "MQ==" && older["versions"][0]["time_ms"].is_i64(),
             "{older}"
@@ -676,11 +699,11 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
         })
         .await;
         archiver.stop();
-        let last = setup.files("000001/changes").pop().unwrap();
+        let last_file = setup.files("000001/changes").pop().unwrap();
         let export = ["export", &setup.source_flag(), &setup.path("export.db")];
-        fs::write(&last, "damaged").unwrap();
+        fs::write(&last_file, "damaged").unwrap();
         setup.assert_fails(&export, "only up to revision 2: cannot read");
-        fs::remove_file(&last).unwrap();
+        fs::remove_file(&last_file).unwrap();
         setup.assert_fails(&export, "the files up to revision 3 are missing");
         assert_eq!(setup.export_at("2"), Ok(2));
 
@@ -717,9 +740,9 @@ async fn spooled_files_survive_a_wrong_age_key_and_a_new_key_triggers_a_snapshot
         let _archiver = setup.start_archiver("archiver", &[]);
         setup.assert_all_archived().await;
         setup.use_age_key(1);
-        let newest = setup.put("a", "").await.to_string();
+        let newest_revision = setup.put("a", "").await.to_string();
         eventually("the new key decrypts the archive", TIMEOUT, || async {
-            setup.export_at(&newest)
+            setup.export_at(&newest_revision)
         })
         .await;
     })
@@ -735,9 +758,9 @@ async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly(
         let archiver = setup.start_synced_archiver(&["--retention=90d"]).await;
         archiver.wait_for_log("retention=\"90d\"").await;
         archiver.stop();
-        let first = setup.files("000001/snapshots").remove(0);
+        let first_snapshot = setup.files("000001/snapshots").remove(0);
         if setup.s3.is_none() {
-            assert_eq!(fs::metadata(&first).unwrap().permissions().mode() & 0o777, 0o600);
+            assert_eq!(fs::metadata(&first_snapshot).unwrap().permissions().mode() & 0o777, 0o600);
         }
         setup.start_archiver("standby", &[]).wait_for_log("retention=\"90d\"").await;
 
@@ -751,7 +774,7 @@ async fn archive_files_are_owner_only_and_retention_is_not_shortened_implicitly(
             &fs::read_to_string(setup.path("buckets/bucket/history/retention.json")).unwrap(),
             "7776000000",
         );
-        assert!(first.exists());
+        assert!(first_snapshot.exists());
     })
     .await;
 }
@@ -793,10 +816,10 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
         let snapshot = setup.files("000001/snapshots").remove(0);
         let name = snapshot.file_name().unwrap().to_str().unwrap();
         let time = name.split('_').nth(1).unwrap();
-        let old = ["20200101T000000Z", "20200102T000000Z"]
-            .map(|old| snapshot.with_file_name(name.replace(time, old)));
-        fs::copy(&snapshot, &old[0]).unwrap();
-        fs::rename(&snapshot, &old[1]).unwrap();
+        let backdated_snapshots = ["20200101T000000Z", "20200102T000000Z"]
+            .map(|old_time| snapshot.with_file_name(name.replace(time, old_time)));
+        fs::copy(&snapshot, &backdated_snapshots[0]).unwrap();
+        fs::rename(&snapshot, &backdated_snapshots[1]).unwrap();
 
         let _archiver = setup.start_archiver("archiver", &["--merge-interval=100ms"]);
         // Retention is enforced after each merge, so it has run at least once by the second merge.
@@ -805,34 +828,37 @@ async fn an_archiver_that_starts_with_its_clock_years_ahead_does_not_expire_the_
             wait_until("the change is merged", || setup.files("000001/hours").len() >= merges)
                 .await;
         }
-        assert!(old[0].exists());
+        assert!(backdated_snapshots[0].exists());
     })
     .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_from_a_clock_that_was_behind_does_not_expire_the_archive() {
+async fn a_snapshot_taken_while_the_clock_was_behind_does_not_expire_the_archive() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
         let flags = ["--retention=1h"];
         let archiver = setup.start_synced_archiver(&flags).await;
-        let newest = setup.put_and_archive("a", "").await;
+        let newest_revision = setup.put_and_archive("a", "").await;
         archiver.stop();
-        let recent = setup.files("000001/snapshots").remove(0);
-        let name = recent.file_name().unwrap().to_str().unwrap();
-        let [first, _, rest] = name.splitn(3, '_').collect::<Vec<_>>().try_into().unwrap();
-        let last = format!("{newest:0width$}", width = first.len());
+        let recent_snapshot = setup.files("000001/snapshots").remove(0);
+        let name = recent_snapshot.file_name().unwrap().to_str().unwrap();
+        let [first_revision, _, rest] = name.splitn(3, '_').collect::<Vec<_>>().try_into().unwrap();
+        let last_revision = format!("{newest_revision:0width$}", width = first_revision.len());
         let [expired, base, _] =
-            [(first, 2018), (first, 2019), (&last, 2020)].map(|(revision, year)| {
-                let copy = recent.with_file_name(format!("{revision}_{year}0101T000000Z_{rest}"));
-                fs::copy(&recent, &copy).unwrap();
-                copy
-            });
+            [(first_revision, 2018), (first_revision, 2019), (&last_revision, 2020)].map(
+                |(revision, year)| {
+                    let copy = recent_snapshot
+                        .with_file_name(format!("{revision}_{year}0101T000000Z_{rest}"));
+                    fs::copy(&recent_snapshot, &copy).unwrap();
+                    copy
+                },
+            );
 
         let archiver = setup.start_archiver("archiver", &flags);
         archiver.wait_for_log("deleted an expired file").await;
         archiver.stop();
-        assert!(!expired.exists() && base.exists() && recent.exists());
+        assert!(!expired.exists() && base.exists() && recent_snapshot.exists());
     })
     .await;
 }

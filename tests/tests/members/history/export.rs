@@ -30,10 +30,10 @@ async fn random_change(setup: &ArchiveFixture, random: &mut StdRng, leases: &mut
 }
 
 /// Exports random revisions of a random history with leases, compactions, merged files and several snapshots.
-async fn assert_exports_match(binary: Binary, utility: &Path, target: Binary) {
+async fn assert_exports_match(source_binary: Binary, utility: &Path, target_binary: Binary) {
     let seed = metastore_tests::seed();
     let mut random = StdRng::seed_from_u64(seed);
-    let setup = ArchiveFixture::with_member(MemberBuilder::new(binary).start().await);
+    let setup = ArchiveFixture::with_member(MemberBuilder::new(source_binary).start().await);
     let mut leases = Vec::new();
     for _ in 0..20 {
         random_change(&setup, &mut random, &mut leases).await;
@@ -63,11 +63,11 @@ async fn assert_exports_match(binary: Binary, utility: &Path, target: Binary) {
     }
     let file = setup.path("export.db");
     for (position, (revision, hash, keys)) in restore_points.into_iter().enumerate() {
-        let at = format!("--at={revision}");
+        let at_flag = format!("--at={revision}");
         setup.run(&[
             "export",
             &setup.source_flag(),
-            &at,
+            &at_flag,
             &format!("--compact-revision={}", hash.compact_revision),
             &file,
         ]);
@@ -85,12 +85,13 @@ async fn assert_exports_match(binary: Binary, utility: &Path, target: Binary) {
             assert!(position % 3 == 1, "revision {revision}: {report}, and {hash:?}");
         }
         if position >= 8 {
-            setup.run(&["export", &setup.source_flag(), &at, &file]);
-            let copy = restore_and_start(utility, &file, MemberBuilder::new(target)).await;
-            assert_eq!(copy.client().get("any").await.unwrap().1, revision);
-            assert_eq!(keys_at(&copy.client(), "k/", 0).await, keys);
+            setup.run(&["export", &setup.source_flag(), &at_flag, &file]);
+            let restored_member =
+                restore_and_start(utility, &file, MemberBuilder::new(target_binary)).await;
+            assert_eq!(restored_member.client().get("any").await.unwrap().1, revision);
+            assert_eq!(keys_at(&restored_member.client(), "k/", 0).await, keys);
             for (_, id) in keys.values().filter(|(_, id)| leases.contains(id)) {
-                let lease = copy
+                let lease = restored_member
                     .client()
                     .lease
                     .lease_time_to_live(pb::LeaseTimeToLiveRequest { id: *id, keys: false })

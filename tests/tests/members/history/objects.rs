@@ -83,7 +83,7 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
             setup.put_object(path, kind, &[]).await;
         }
         setup.mark_terminating("configmaps/shop/leaving", "ConfigMap").await;
-        let marked = setup.mark_terminating("namespaces/shop", "Namespace").await;
+        let terminating_revision = setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&objects.map(|(path, ..)| path)).await;
         // `example.com/shop/one` is cluster-scoped: `shop` is its resource name, not a namespace.
@@ -91,16 +91,21 @@ async fn a_namespace_is_restored_with_owners_first_and_without_orphans() {
 
         let undo = ["undo", "namespace/shop", "--yes", "--without=jobs", "--recheck-after=100ms"];
         let text = setup.try_run(&undo).unwrap_err();
-        assert_contains(&text, &format!("at ~{DELETION_TIMESTAMP}, revision {marked}"));
+        assert_contains(
+            &text,
+            &format!("at ~{DELETION_TIMESTAMP}, revision {terminating_revision}"),
+        );
         assert_contains(&text, "ConfigMap of-pod, ConfigMap of-orphan: the owner is gone");
         assert_contains(&text, "Thing thing: the CRD is gone");
         assert_contains(&text, "Pod bare: not managed by a controller");
         assert_contains(&text, "ConfigMap leaving: already terminating");
         assert_contains(&text, "all restored objects still exist");
-        let first = setup.mod_revision("namespaces/shop").await.unwrap();
+        let namespace_revision = setup.mod_revision("namespaces/shop").await.unwrap();
         let mut offsets = Vec::new();
         for (path, ..) in objects {
-            offsets.push(setup.mod_revision(path).await.map_or(-1, |revision| revision - first));
+            offsets.push(
+                setup.mod_revision(path).await.map_or(-1, |revision| revision - namespace_revision),
+            );
         }
         assert_eq!(offsets, [0, 0, 0, 1, -1, -1, -1, -1, 0, 0, 0, -1, 0, -1], "{text}");
         assert_eq!(setup.mod_revision("example.com/shop/one").await, None);
@@ -122,7 +127,7 @@ async fn undo_keeps_recreated_objects_and_rewrites_those_deleted_again() {
         }
         setup.mark_terminating("namespaces/shop", "Namespace").await;
         setup.delete_objects(&["deployments", "replicasets", "namespaces"]).await;
-        let recreated = setup
+        let recreate_revision = setup
             .put_object_with("deployments/shop/recreated", "Deployment", &[], json!({"uid": "new"}))
             .await;
 
@@ -143,7 +148,7 @@ async fn undo_keeps_recreated_objects_and_rewrites_those_deleted_again() {
         );
         assert_contains(&text, "ReplicaSet recreated-1: the owner is gone");
         assert_contains(&text, "repair      1  ReplicaSet kept-1");
-        assert_eq!(setup.mod_revision("deployments/shop/recreated").await, Some(recreated));
+        assert_eq!(setup.mod_revision("deployments/shop/recreated").await, Some(recreate_revision));
         assert!(setup.mod_revision("replicasets/shop/kept-1").await.is_some());
     })
     .await;
@@ -168,9 +173,17 @@ async fn a_stalled_replica_set_is_rewritten() {
 
         let text = setup.run(&["undo", "namespace/shop", "--yes", "--recheck-after=100ms"]);
         assert_contains(&text, "ReplicaSet stalled: its deleted Pods were not recreated");
-        let first = setup.mod_revision("namespaces/shop").await.unwrap();
-        assert_eq!(setup.mod_revision("replicasets/shop/working").await, Some(first), "{text}");
-        assert_eq!(setup.mod_revision("replicasets/shop/stalled").await, Some(first + 2), "{text}");
+        let namespace_revision = setup.mod_revision("namespaces/shop").await.unwrap();
+        assert_eq!(
+            setup.mod_revision("replicasets/shop/working").await,
+            Some(namespace_revision),
+            "{text}"
+        );
+        assert_eq!(
+            setup.mod_revision("replicasets/shop/stalled").await,
+            Some(namespace_revision + 2),
+            "{text}"
+        );
     })
     .await;
 }

@@ -48,19 +48,20 @@ impl ArchiveFixture {
                     self.txn(operations).await;
                 }
                 _ => {
-                    let keys = (0..10).map(|last| export::put(&format!("{}{last}", &key[..5]), 0));
-                    self.txn(keys).await;
+                    let puts =
+                        (0..10).map(|digit| export::put(&format!("{}{digit}", &key[..5]), 0));
+                    self.txn(puts).await;
                 }
             }
             remaining -= u32::from(archiver.log().contains(text));
         }
     }
 
-    async fn watch_events(&self, after: i64, last: i64) -> Vec<Event> {
+    async fn watch_events(&self, after_revision: i64, last_revision: i64) -> Vec<Event> {
         let create = pb::WatchCreateRequest {
             key: "\0".into(),
             range_end: "\0".into(),
-            start_revision: after + 1,
+            start_revision: after_revision + 1,
             prev_kv: true,
             ..Default::default()
         };
@@ -68,7 +69,7 @@ impl ArchiveFixture {
         let mut events: Vec<Event> = Vec::new();
         while events
             .last()
-            .is_none_or(|event| decode(event.kv.as_ref().unwrap()).mod_revision < last)
+            .is_none_or(|event| decode(event.kv.as_ref().unwrap()).mod_revision < last_revision)
         {
             events.extend(responses.message().await.unwrap().unwrap().events);
         }
@@ -97,8 +98,8 @@ async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
         // For this archiver, the data already exceeds the cache size at startup.
         let archiver = setup.start_archiver("second", &flags);
         setup.write_until_logged(&mut random, &archiver, "do not fit").await;
-        let last = setup.revision().await;
-        assert_eq!(setup.wait_for_archive(last).await["gaps"], 0);
+        let last_revision = setup.revision().await;
+        assert_eq!(setup.wait_for_archive(last_revision).await["gaps"], 0);
         assert!(!archiver.log().contains("from the cache"));
 
         let archived = setup.files("000001/changes").into_iter().flat_map(|file| {
@@ -106,8 +107,8 @@ async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
             History::decode(&content[..]).unwrap().changes
         });
         let archived: Vec<_> = archived.flat_map(|changes| changes.events).collect();
-        let first = decode(archived[0].kv.as_ref().unwrap()).mod_revision;
-        let watched = setup.watch_events(first - 1, last).await;
+        let first_revision = decode(archived[0].kv.as_ref().unwrap()).mod_revision;
+        let watched = setup.watch_events(first_revision - 1, last_revision).await;
         let describe = |event: &Event| {
             (event.r#type, event.kv.as_ref().map(decode), event.prev_kv.as_ref().map(decode))
         };

@@ -12,7 +12,7 @@ use super::*;
 
 const PVC: &str = "persistentvolumeclaims/shop/data";
 const PV: &str = "persistentvolumes/disk";
-const WIDGETS: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
+const WIDGET_CRD: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
 /// The Namespace `shop` in protobuf, deflated and framed in the storage format of Kubernetes 1.38.
 const COMPRESSED_NAMESPACE: &[u8] = b"\x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
 
@@ -142,10 +142,10 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let paths = ["configmaps/shop/a", "configmaps/shop/b", "secrets/shop/c"];
-        let mut last = 0;
+        let mut last_revision = 0;
         for stage in ["good", "bad"] {
             for path in paths {
-                last =
+                last_revision =
                     setup.store(path, json!({"data": {"stage": format!("{stage} {path}")}})).await;
             }
         }
@@ -159,14 +159,18 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             .await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store(PVC, owned_by("statefulsets/shop/db")).await;
-        let id = last - 2;
+        let incident_id = last_revision - 2;
         assert_eq!(
             setup.incidents(&[]),
-            [(id, "changed 3 objects in shop: 2 configmaps, secret".into())]
+            [(incident_id, "changed 3 objects in shop: 2 configmaps, secret".into())]
         );
-        setup.assert_undo("namespace/shop", 1, &format!("`undo incident/{id}` reverts that"));
+        setup.assert_undo(
+            "namespace/shop",
+            1,
+            &format!("`undo incident/{incident_id}` reverts that"),
+        );
 
-        let text = setup.undo(&format!("incident/{id} --diff --dry-run"), 0);
+        let text = setup.undo(&format!("incident/{incident_id} --diff --dry-run"), 0);
         assert_contains(
             &text,
             "- .data.stage: \"bad configmaps/shop/a\"\n  + .data.stage: \"good configmaps/shop/a\"",
@@ -177,9 +181,13 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("good"));
 
         setup.store(paths[1], json!({"data": {"stage": "repaired by hand"}})).await;
-        setup.assert_undo(&format!("incident/{id}"), 3, "configmap shop/b: changed again later");
-        let exact = format!("namespace/shop --at={} --exact", id - 1);
-        let text = setup.undo(&format!("{exact} --dry-run"), 3);
+        setup.assert_undo(
+            &format!("incident/{incident_id}"),
+            3,
+            "configmap shop/b: changed again later",
+        );
+        let exact_arguments = format!("namespace/shop --at={} --exact", incident_id - 1);
+        let text = setup.undo(&format!("{exact_arguments} --dry-run"), 3);
         assert_contains(
             &text,
             "persistentvolumeclaim data: deletion requires --allow-delete=claims",
@@ -189,7 +197,7 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
             &text,
             "statefulset db: the garbage collector would also delete dependents",
         );
-        let text = setup.undo(&format!("{exact} --allow-delete=claims,finalizers"), 3);
+        let text = setup.undo(&format!("{exact_arguments} --allow-delete=claims,finalizers"), 3);
         assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
         assert_contains(&text, "delete     10  service balancer, configmap new-0");
         assert!(setup.exists(PVC).await && setup.exists("statefulsets/shop/db").await);
@@ -211,10 +219,10 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
         setup.remove("secrets/shop/c").await;
         assert!(!setup.run(&["show", "secret/c", "-n", "shop"]).contains("hunter2"));
 
-        let before = setup.store_pvc_and_pv("Retain").await;
+        let restore_point = setup.store_pvc_and_pv("Retain").await;
         setup.remove(PVC).await;
         setup.store(PVC, json!({"metadata": {"uid": "new"}, "spec": {"volumeName": "disk"}})).await;
-        setup.undo(&format!("pvc/data -n shop --at={before}"), 3);
+        setup.undo(&format!("pvc/data -n shop --at={restore_point}"), 3);
     })
     .await;
 }
@@ -248,10 +256,10 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         );
         assert_eq!(setup.keys("/registry/").await.len(), 3);
 
-        let before = setup.revision().await;
+        let restore_point = setup.revision().await;
         setup.store(PV, volume("Retain", "Bound")).await;
         setup.assert_undo(
-            &format!("pv/disk --overwrite --at={before}"),
+            &format!("pv/disk --overwrite --at={restore_point}"),
             3,
             "reclaim policy to Delete",
         );
@@ -272,12 +280,12 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
 async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let set = |replicas: u32| {
+        let stateful_set = |replicas: u32| {
             let (policy, templates) = (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
             json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": templates}})
         };
-        setup.store("statefulsets/shop/db", set(1)).await;
-        setup.store("statefulsets/shop/db", set(2)).await;
+        setup.store("statefulsets/shop/db", stateful_set(1)).await;
+        setup.store("statefulsets/shop/db", stateful_set(2)).await;
         setup.undo("sts/db -n shop --overwrite --dry-run", 0);
         setup.store("persistentvolumeclaims/shop/data-db-1", json!({})).await;
         setup.assert_undo("sts/db -n shop --overwrite", 3, "would delete claims");
@@ -291,7 +299,7 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let service =
             |ip: &str, port: u32| json!({"spec": {"clusterIP": ip, "ports": [{"nodePort": port}]}});
-        setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1alpha1"}]}})).await;
+        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1alpha1"}]}})).await;
         setup
             .store("example.com/widgets/shop/old", json!({"apiVersion": "example.com/v1alpha1"}))
             .await;
@@ -310,9 +318,9 @@ async fn values_that_would_break_the_api_server_are_omitted() {
             .put("/registry/configmaps/shop/damaged", &b"\0k8s\0\0\0\0\0{}"[..])
             .await
             .unwrap();
-        let before = setup.revision().await;
+        let restore_point = setup.revision().await;
         setup.remove("").await;
-        setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1"}]}})).await;
+        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1"}]}})).await;
         setup.put("/registry/secrets/other/new", "k8s:enc:aescbc:v1:key1:text").await;
         setup.store("services/specs/other/a", service("10.0.0.1", 30002)).await;
         let bitmap = |bits: &[u8]| {
@@ -322,9 +330,13 @@ async fn values_that_would_break_the_api_server_are_omitted() {
         };
         setup.client.put("/registry/ranges/servicenodeports", bitmap(&[0b100])).await.unwrap();
 
-        let undo = format!("namespace/shop --at={before}");
-        setup.assert_undo(&undo, 3, "Namespace shop: no current object has this storage format");
-        let text = setup.undo(&format!("{undo} --with-unchecked"), 3);
+        let arguments = format!("namespace/shop --at={restore_point}");
+        setup.assert_undo(
+            &arguments,
+            3,
+            "Namespace shop: no current object has this storage format",
+        );
+        let text = setup.undo(&format!("{arguments} --with-unchecked"), 3);
         assert_contains(&text, "create      2  Namespace shop, service free\n");
         assert_contains(&text, "secret plain: not encrypted");
         assert_contains(&text, "widget old: the CRD no longer has this version");
@@ -333,9 +345,9 @@ async fn values_that_would_break_the_api_server_are_omitted() {
             "service ip, service port: another Service now uses the cluster IP or node port",
         );
         assert_contains(&text, "damaged: the API server would fail to decode the value");
-        let reserved =
+        let port_allocation =
             setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
-        assert_eq!(reserved.value, bitmap(&[0b10, 0b100]));
+        assert_eq!(port_allocation.value, bitmap(&[0b10, 0b100]));
     })
     .await;
 }
@@ -370,15 +382,15 @@ async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
 async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let release = "secrets/default/sh.helm.release.v1.shop.v1";
+        let release_secret = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
         let helm_object = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
         for namespace in ["default", "other", "third"] {
             setup.store(&format!("namespaces/{namespace}"), json!({})).await;
         }
-        setup.store(release, status("deployed")).await;
+        setup.store(release_secret, status("deployed")).await;
         setup.store("deployments/shop/front", helm_object()).await;
-        setup.store(WIDGETS, json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": helm_object()["metadata"]})).await;
+        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": helm_object()["metadata"]})).await;
         setup.store("example.com/widgets/other/w", json!({"apiVersion": "example.com/v1"})).await;
         setup.store("secrets/other/owned", owned_by("example.com/widgets/other/w")).await;
         setup.store("configmaps/third/unrelated", json!({})).await;
@@ -386,31 +398,31 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         setup.store("replicasets/shop/front-0", owned_by("deployments/shop/front")).await;
         setup.remove("replicasets/shop/front-0").await;
 
-        setup.store(release, status("uninstalling")).await;
-        let id = setup.remove("deployments/shop/front").await;
-        let unrelated = setup.remove("configmaps/third/unrelated").await;
+        setup.store(release_secret, status("uninstalling")).await;
+        let incident_id = setup.remove("deployments/shop/front").await;
+        let unrelated_id = setup.remove("configmaps/third/unrelated").await;
         setup.store("configmaps/shop/late", json!({})).await;
-        for path in [WIDGETS, "example.com/widgets/other/w", "secrets/other/owned", "replicasets/shop/front-1"] {
+        for path in [WIDGET_CRD, "example.com/widgets/other/w", "secrets/other/owned", "replicasets/shop/front-1"] {
             setup.remove(path).await;
         }
         setup.store("namespaces/shop", terminating(json!({}))).await;
-        for path in [release, "configmaps/shop/late", "namespaces/shop"] {
+        for path in [release_secret, "configmaps/shop/late", "namespaces/shop"] {
             setup.remove(path).await;
         }
-        let found = setup.incidents(&[]);
-        assert_eq!(found.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [unrelated, id], "{found:?}");
-        assert_contains(&found[1].1, "deleted 8 objects in 3 namespaces");
+        let incidents = setup.incidents(&[]);
+        assert_eq!(incidents.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [unrelated_id, incident_id], "{incidents:?}");
+        assert_contains(&incidents[1].1, "deleted 8 objects in 3 namespaces");
         let file = setup.path("backup.db");
         setup.ctl(&["snapshot", "save", &file]);
-        assert_eq!(setup.incidents(&["--from", &file]), found);
+        assert_eq!(setup.incidents(&["--from", &file]), incidents);
 
         setup.assert_undo("prefix=/registry/", 1, "has several incidents");
         let text = setup.undo("namespace/shop --dry-run", 0);
         assert_contains(&text, "create      4");
         assert_contains(&text, "the same incident also deleted 4 objects");
         setup.assert_undo("crd/widgets.example.com --dry-run", 0, "secret other/owned");
-        setup.assert_undo(&format!("incident/{id} --dry-run -l app=a --only=crds"), 0, "create      1");
-        setup.undo(&format!("incident/{id}"), 0);
+        setup.assert_undo(&format!("incident/{incident_id} --dry-run -l app=a --only=crds"), 0, "create      1");
+        setup.undo(&format!("incident/{incident_id}"), 0);
         assert_contains(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
         assert!(setup.exists("configmaps/shop/late").await && !setup.exists("replicasets/shop/front-0").await);
         assert!(!setup.exists("configmaps/third/unrelated").await);
@@ -418,11 +430,11 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let log = setup.run(&["log", "deploy/front", "-n", "shop"]);
         assert_contains(log.lines().last().unwrap(), "by a direct write");
 
-        setup.compact(id + 1).await;
-        setup.assert_undo(&format!("incident/{id}"), 1, "use --from");
+        setup.compact(incident_id + 1).await;
+        setup.assert_undo(&format!("incident/{incident_id}"), 1, "use --from");
         let other = ArchiveFixture::with_shop_namespace().await;
-        other.assert_undo(&format!("incident/{id} --dry-run --from={file}"), 3, "may not belong to this cluster");
-        assert!(!setup.undo(&format!("incident/{id} --from={file}"), 0).contains("may not belong to this cluster"));
+        other.assert_undo(&format!("incident/{incident_id} --dry-run --from={file}"), 3, "may not belong to this cluster");
+        assert!(!setup.undo(&format!("incident/{incident_id} --from={file}"), 0).contains("may not belong to this cluster"));
     })
     .await;
 }
@@ -434,10 +446,13 @@ async fn a_released_lock_is_not_an_incident() {
         setup.put("/app/config/a", "1").await;
         setup.put("/app/config/b", "2").await;
         let expected = setup.keys("/app/").await;
-        let id = setup.delete_prefix("/app/config/").await;
+        let incident_id = setup.delete_prefix("/app/config/").await;
         setup.put_with_lease("/app/lock/1", "", setup.grant(600).await).await;
         setup.delete_prefix("/app/lock/").await;
-        assert_eq!(setup.incidents(&[]), [(id, "deleted 2 keys under /app/config/".into())]);
+        assert_eq!(
+            setup.incidents(&[]),
+            [(incident_id, "deleted 2 keys under /app/config/".into())]
+        );
         let report = setup.undo("prefix=/app/", 0);
         assert_eq!(setup.keys("/app/").await, expected);
         setup.assert_undo("key=/app/lock/1", 3, "--with-leases");
@@ -466,9 +481,9 @@ async fn one_command_in_many_namespaces_is_one_incident() {
         for path in paths {
             setup.remove(path).await;
         }
-        let found: Vec<_> = setup.incidents(&[]).into_iter().map(|(_, what)| what).collect();
+        let incidents: Vec<_> = setup.incidents(&[]).into_iter().map(|(_, what)| what).collect();
         assert_eq!(
-            found,
+            incidents,
             ["deleted", "changed"]
                 .map(|verb| format!("{verb} 3 objects in 3 namespaces: 3 configmaps"))
         );
@@ -485,20 +500,24 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
         setup.store("replicasets/shop/db", owned_by("deployments/shop/operator")).await;
         setup.store_pvc_and_pv("Delete").await;
         setup.store(PVC, owned_by("replicasets/shop/db")).await;
-        let id = setup.remove("").await;
-        let mut undo =
-            setup.command(&["undo", &format!("incident/{id}"), "--yes", "--recheck-after=0s"]);
+        let incident_id = setup.remove("").await;
+        let mut undo = setup.command(&[
+            "undo",
+            &format!("incident/{incident_id}"),
+            "--yes",
+            "--recheck-after=0s",
+        ]);
         let mut undo =
             KillOnDrop(undo.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
         eventually("the owner is restored", TIMEOUT, || async {
             setup.mod_revision("replicasets/shop/db").await.ok_or(String::new())
         })
         .await;
-        let deleted = setup.remove("replicasets").await;
+        let delete_revision = setup.remove("replicasets").await;
         let status = tokio::task::block_in_place(|| undo.0.wait()).unwrap();
         // On a slow machine, the undo may write the PVC before its owner is deleted.
         match setup.mod_revision(PVC).await {
-            Some(revision) => assert!(revision < deleted),
+            Some(revision) => assert!(revision < delete_revision),
             None => assert!(status.code() == Some(3) && !setup.exists(PV).await),
         }
 
@@ -516,13 +535,13 @@ async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_u
 async fn a_released_volume_is_reported() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let before = setup.store_pvc_and_pv("Delete").await;
+        let restore_point = setup.store_pvc_and_pv("Delete").await;
         setup.remove(PVC).await;
-        let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
+        let arguments = format!("namespace/shop --at={restore_point} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(PV, volume("Delete", "Released")).await;
         assert_contains(&undo.finish(3), "disk: a controller has deleted the data");
-        setup.assert_undo(&format!("namespace/shop --at={before}"), 3, "deleted the data");
+        setup.assert_undo(&format!("namespace/shop --at={restore_point}"), 3, "deleted the data");
     })
     .await;
 }
@@ -531,10 +550,10 @@ async fn a_released_volume_is_reported() {
 async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_its_data() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let before = setup.store_pvc_and_pv("Delete").await;
+        let restore_point = setup.store_pvc_and_pv("Delete").await;
         setup.store(PV, terminating(volume("Delete", "Bound"))).await;
         setup.remove(PVC).await;
-        let arguments = format!("namespace/shop --at={before} --recheck-after=0s");
+        let arguments = format!("namespace/shop --at={restore_point} --recheck-after=0s");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.remove(PV).await;
         undo.finish(1);
@@ -548,9 +567,9 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
     with_test_timeout(async {
         for (path, status) in [(PV, 3), (PVC, 1)] {
             let setup = ArchiveFixture::with_shop_namespace().await;
-            let before = setup.store_pvc_and_pv("Delete").await;
+            let restore_point = setup.store_pvc_and_pv("Delete").await;
             setup.remove(PVC).await;
-            let arguments = format!("namespace/shop --at={before} --yes --recheck-after=2s");
+            let arguments = format!("namespace/shop --at={restore_point} --yes --recheck-after=2s");
             let started = std::time::Instant::now();
             let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
             setup.remove(path).await;
@@ -569,14 +588,14 @@ async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
 async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let set = "statefulsets/shop/db";
+        let stateful_set = "statefulsets/shop/db";
         setup.store("deployments/shop/operator", json!({})).await;
-        setup.store(set, owned_by("deployments/shop/operator")).await;
+        setup.store(stateful_set, owned_by("deployments/shop/operator")).await;
         setup.store_pvc_and_pv("Delete").await;
-        setup.store(PVC, owned_by(set)).await;
+        setup.store(PVC, owned_by(stateful_set)).await;
         setup.undo(&format!("incident/{}", setup.remove("").await), 0);
         for path in [PVC, PV] {
-            assert_eq!(setup.mod_revision(path).await, setup.mod_revision(set).await);
+            assert_eq!(setup.mod_revision(path).await, setup.mod_revision(stateful_set).await);
         }
         // The undo drops the owner reference, which could make the garbage collector delete the PVC and thus the PV.
         let (claim, _) = setup.keys(&format!("/registry/{PVC}")).await.pop_first().unwrap().1;
@@ -638,17 +657,17 @@ async fn a_post_incident_snapshot_is_not_mistaken_for_the_good_state() {
         for key in ["a/config/1", "a/config/2", "a/other", "b", "c"] {
             setup.put(key, "good").await;
         }
-        let id = setup.delete_prefix("a/config/").await;
-        let newest = setup.put("b", "bad").await;
+        let incident_id = setup.delete_prefix("a/config/").await;
+        let newest_revision = setup.put("b", "bad").await;
         let file = setup.path("now.db");
         setup.ctl(&["snapshot", "save", &file]);
         setup.delete_prefix("a/other").await;
 
         let text = setup.undo(&format!("prefix=a/ --from={file}"), 1);
-        assert_contains(&text, &format!("--at={}", id - 1));
-        assert_contains(&text, &format!("--at={newest}"));
+        assert_contains(&text, &format!("--at={}", incident_id - 1));
+        assert_contains(&text, &format!("--at={newest_revision}"));
         setup.assert_undo(&format!("key=b --overwrite --from={file}"), 1, "after the incident");
-        setup.undo(&format!("incident/{id} --from={file}"), 0);
+        setup.undo(&format!("incident/{incident_id} --from={file}"), 0);
         assert_eq!(setup.keys("a/config/").await.len(), 2);
     })
     .await;
@@ -662,9 +681,9 @@ async fn a_slow_command_shows_progress() {
         let mut search =
             KillOnDrop(setup.command(&["incidents"]).stderr(Stdio::piped()).spawn().unwrap());
         let mut lines = BufReader::new(search.0.stderr.take().unwrap()).lines();
-        let first = tokio::task::block_in_place(|| lines.next()).unwrap().unwrap();
+        let first_line = tokio::task::block_in_place(|| lines.next()).unwrap().unwrap();
         setup.member.signal(rustix::process::Signal::CONT);
-        assert_contains(&first, "Searching the history");
+        assert_contains(&first_line, "Searching the history");
     })
     .await;
 }
@@ -673,12 +692,12 @@ async fn a_slow_command_shows_progress() {
 async fn a_volume_reclaimed_after_its_policy_changed_to_delete_is_omitted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let before = setup.store_pvc_and_pv("Retain").await;
+        let restore_point = setup.store_pvc_and_pv("Retain").await;
         setup.remove(PVC).await;
         setup.store(PV, volume("Retain", "Released")).await;
         setup.store(PV, volume("Delete", "Released")).await;
         setup.remove(PV).await;
-        let text = setup.undo(&format!("namespace/shop --at={before}"), 3);
+        let text = setup.undo(&format!("namespace/shop --at={restore_point}"), 3);
         assert_contains(&text, "disk: a controller has deleted the data");
         assert!(!setup.exists(PV).await);
     })
@@ -689,18 +708,19 @@ async fn a_volume_reclaimed_after_its_policy_changed_to_delete_is_omitted() {
 async fn a_volume_whose_deletion_is_not_in_the_history_is_omitted_by_default() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
-        let before = setup.store_pvc_and_pv("Delete").await;
-        let [early, late] = ["early.db", "late.db"].map(|name| setup.path(name));
-        setup.ctl(&["snapshot", "save", &early]);
+        let restore_point = setup.store_pvc_and_pv("Delete").await;
+        let [before_deletion, after_deletion] =
+            ["early.db", "late.db"].map(|name| setup.path(name));
+        setup.ctl(&["snapshot", "save", &before_deletion]);
         setup.remove("persistentvolume").await;
-        setup.ctl(&["snapshot", "save", &late]);
+        setup.ctl(&["snapshot", "save", &after_deletion]);
         setup.put("later", "").await;
         setup.advance_and_compact().await;
-        let undo = |file: &str| format!("namespace/shop --at={before} --from={file}");
-        setup.undo(&format!("{} --dry-run", undo(&late)), 0);
-        setup.assert_undo(&undo(&early), 3, "disk: the history does not show");
+        let arguments = |file: &str| format!("namespace/shop --at={restore_point} --from={file}");
+        setup.undo(&format!("{} --dry-run", arguments(&after_deletion)), 0);
+        setup.assert_undo(&arguments(&before_deletion), 3, "disk: the history does not show");
         assert!(!setup.exists(PV).await);
-        setup.undo(&format!("{} --with-unchecked", undo(&early)), 0);
+        setup.undo(&format!("{} --with-unchecked", arguments(&before_deletion)), 0);
         assert!(setup.exists(PV).await);
     })
     .await;
@@ -727,20 +747,20 @@ async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let (widget, encrypted) = ("example.com/widgets/shop/new", "k8s:enc:aescbc:v1:key1:x");
-        let before = setup.put("/registry/secrets/shop/older", encrypted).await;
+        let restore_point = setup.put("/registry/secrets/shop/older", encrypted).await;
         setup.store(widget, json!({})).await;
         setup.put("/registry/secrets/other/newer", encrypted).await;
-        let exact = format!("namespace/shop --at={before} --exact");
-        setup.assert_undo(&format!("{exact} --dry-run"), 0, "delete      1");
+        let exact_arguments = format!("namespace/shop --at={restore_point} --exact");
+        setup.assert_undo(&format!("{exact_arguments} --dry-run"), 0, "delete      1");
 
         setup.put("/registry/secrets/shop/newer", encrypted).await;
         setup.assert_undo(
-            &exact,
+            &exact_arguments,
             3,
             "widget new: the garbage collector might also delete encrypted",
         );
         assert!(setup.exists(widget).await);
-        setup.undo(&format!("{exact} --allow-delete=finalizers"), 0);
+        setup.undo(&format!("{exact_arguments} --allow-delete=finalizers"), 0);
         assert!(!setup.exists(widget).await);
     })
     .await;

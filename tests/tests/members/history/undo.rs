@@ -10,23 +10,23 @@ use super::*;
 async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
-        let (active, revoked) = (setup.grant(600).await, setup.grant(600).await);
+        let (live_lease, lease_to_revoke) = (setup.grant(600).await, setup.grant(600).await);
         for (key, lease) in
-            [("a/1", 0), ("a/2", 0), ("a/held", active), ("a/lost", revoked), ("b", 0)]
+            [("a/1", 0), ("a/2", 0), ("a/held", live_lease), ("a/lost", lease_to_revoke), ("b", 0)]
         {
             setup.put_with_lease(key, "old", lease).await;
         }
         let mut original = setup.keys("a/").await;
-        let deleted = setup.delete_prefix("a/").await;
+        let delete_revision = setup.delete_prefix("a/").await;
         setup.put("a/2", "new").await;
         setup.put("a/3", "new").await;
         // Revoking this lease causes the newest deletion, but the undo must still choose the earlier prefix deletion.
-        setup.put_with_lease("a/lock", "", revoked).await;
-        setup.revoke(revoked).await;
-        let (before, start_revision) = (setup.keys("a/").await, setup.revision().await);
+        setup.put_with_lease("a/lock", "", lease_to_revoke).await;
+        setup.revoke(lease_to_revoke).await;
+        let (keys_before_undo, start_revision) = (setup.keys("a/").await, setup.revision().await);
 
         let plan = setup.try_run(&["undo", "prefix=a/", "--dry-run"]).unwrap_err();
-        assert_contains(&plan, &format!("incident/{deleted} deleted 2 keys under a/"));
+        assert_contains(&plan, &format!("incident/{delete_revision} deleted 2 keys under a/"));
         assert_contains(&plan, "create      1  a/1\n");
         assert_contains(&plan, "a/held: attached to a lease");
         assert_contains(&plan, "a/lost: the lease has expired");
@@ -35,19 +35,19 @@ async fn a_deleted_prefix_is_restored_and_the_undo_can_be_reverted() {
         assert_eq!(setup.revision().await, start_revision);
 
         let report = setup.try_run(&["undo", "prefix=a/", "--yes", "--with-leases"]).unwrap_err();
-        let mut expected = before.clone();
+        let mut expected = keys_before_undo.clone();
         expected.extend(["a/1", "a/held"].map(|key| (key.to_owned(), original[key].clone())));
         assert_eq!(setup.keys("a/").await, expected);
         assert_eq!(setup.revision().await, start_revision + 1, "expected a single transaction");
 
         setup.revert(&report);
-        assert_eq!(setup.keys("a/").await, before);
+        assert_eq!(setup.keys("a/").await, keys_before_undo);
 
-        let at = format!("--at={}", deleted - 1);
-        setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at]);
+        let at_flag = format!("--at={}", delete_revision - 1);
+        setup.run(&["undo", "prefix=a/", "--exact", "--with-leases", "--yes", &at_flag]);
         original.remove("a/lost");
         assert_eq!(setup.keys("a/").await, original);
-        setup.assert_prints(&["undo", "key=a/1", &at], "there is nothing to write");
+        setup.assert_prints(&["undo", "key=a/1", &at_flag], "there is nothing to write");
 
         let log = setup.run(&["log", "key=a/1"]);
         let changes: Vec<_> =
@@ -115,8 +115,11 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         let plan = setup.run(&[&undo[..], &["--dry-run", "-w", "json"]].concat());
         let plan: Value = serde_json::from_str(&plan).unwrap();
         setup.put("b/2", "new").await;
-        let planned = format!("--planned-at={}", plan["plannedAt"]);
-        setup.assert_fails(&[&undo[..], &["--yes", &planned]].concat(), "b/2: written by a client");
+        let planned_at_flag = format!("--planned-at={}", plan["plannedAt"]);
+        setup.assert_fails(
+            &[&undo[..], &["--yes", &planned_at_flag]].concat(),
+            "b/2: written by a client",
+        );
         let values: Vec<_> = setup.keys("b/").await.into_values().map(|(value, _)| value).collect();
         assert_eq!(values, ["old", "new"]);
     })
@@ -157,9 +160,12 @@ async fn keys_are_restored_one_by_one_if_max_txn_ops_forbids_nesting() {
         setup.delete_prefix("a/").await;
         setup.assert_prints(&["undo", "prefix=a/", "--yes"], "wrote 2 keys");
         assert_eq!(setup.keys("a/").await, original);
-        let at = format!("--at={}", setup.revision().await);
+        let at_flag = format!("--at={}", setup.revision().await);
         setup.put("a/3", "").await;
-        setup.assert_prints(&["undo", "prefix=a/", "--yes", "--exact", &at], "deleted 1 key in");
+        setup.assert_prints(
+            &["undo", "prefix=a/", "--yes", "--exact", &at_flag],
+            "deleted 1 key in",
+        );
     })
     .await;
 }
@@ -170,7 +176,7 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         let setup = ArchiveFixture::new().await;
         setup.put("a/1", "first").await;
         setup.put("a/1", "second").await;
-        let intact = setup.put("a/2", "second").await;
+        let before_incident = setup.put("a/2", "second").await;
         let (original, file) = (setup.keys("a/").await, setup.path("backup.db"));
         setup.ctl(&["snapshot", "save", &file]);
         setup.assert_fails(&["undo", "prefix=a/"], "prefix=a/ has no deletion");
@@ -178,25 +184,28 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         setup.delete_prefix("a/2").await;
         setup.assert_prints(
             &["undo", "prefix=a/", "--dry-run"],
-            &format!("The undo goes back to revision {intact}:"),
+            &format!("The undo goes back to revision {before_incident}:"),
         );
 
-        let late = setup.path("late.db");
-        setup.ctl(&["snapshot", "save", &late]);
+        let post_incident_file = setup.path("late.db");
+        setup.ctl(&["snapshot", "save", &post_incident_file]);
 
         setup.compact(setup.revision().await).await;
-        let plan = setup.run(&["undo", "prefix=a/", "--dry-run", "--from", &late]);
+        let plan = setup.run(&["undo", "prefix=a/", "--dry-run", "--from", &post_incident_file]);
         assert_contains(&plan, "create      2  a/1, a/2\n");
-        setup.assert_fails(&["undo", "prefix=a/", "--from", &late, "--timeline=2"], "no timelines");
+        setup.assert_fails(
+            &["undo", "prefix=a/", "--from", &post_incident_file, "--timeline=2"],
+            "no timelines",
+        );
         setup.assert_fails(&["undo", "prefix=a/", "--yes"], "use --from");
         setup.assert_fails(
-            &["undo", "prefix=a/", "--yes", &format!("--at={intact}")],
+            &["undo", "prefix=a/", "--yes", &format!("--at={before_incident}")],
             "it is compacted",
         );
         setup.assert_fails(&["undo", "prefix=a/", "--at=1h"], "only an archive has timestamps");
         setup.assert_fails(
             &["undo", "prefix=a/", "--from", &file, "--at=99"],
-            &format!("has revisions 1 to {intact}"),
+            &format!("has revisions 1 to {before_incident}"),
         );
         setup.assert_fails(
             &["undo", "prefix=typo/", "--from", &file],

@@ -71,8 +71,8 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
 
 /// Copies a data directory, to simulate restoring a backup: same cluster ID, older data.
 fn copy_dir(from: &Path, to: &Path) {
-    let copied = Command::new("cp").arg("-a").args([from, to]).status();
-    assert!(copied.unwrap().success());
+    let cp_status = Command::new("cp").arg("-a").args([from, to]).status();
+    assert!(cp_status.unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,45 +82,45 @@ async fn a_restored_source_is_detected() {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("old", "value").await.unwrap();
         source.terminate().await;
-        let data = source.data_dir().to_owned();
-        let backup = data.with_file_name("backup");
-        copy_dir(&data, &backup);
+        let data_dir = source.data_dir().to_owned();
+        let backup = data_dir.with_file_name("backup");
+        copy_dir(&data_dir, &backup);
         source.restart().await;
         // One mirror sees the revision go backwards. The other is paused until the restored source has passed its old
         // revision.
-        let running = start_mirror(&source).await;
-        let mut paused = start_mirror(&source).await;
+        let running_mirror = start_mirror(&source).await;
+        let mut paused_mirror = start_mirror(&source).await;
         for number in 0..10 {
-            let client = running.members[0].client();
+            let client = running_mirror.members[0].client();
             client.put("undone", format!("{number}")).await.unwrap();
         }
-        assert_in_sync(&source.client(), &paused.members[0].client()).await;
+        assert_in_sync(&source.client(), &paused_mirror.members[0].client()).await;
 
-        paused.members[0].pause();
+        paused_mirror.members[0].pause();
         source.terminate().await;
-        std::fs::remove_dir_all(&data).unwrap();
-        copy_dir(&backup, &data);
+        std::fs::remove_dir_all(&data_dir).unwrap();
+        copy_dir(&backup, &data_dir);
         source.restart().await;
         let etcd = source.client();
-        assert_rejects_writes(&running.members[0].client(), &etcd, "was restored").await;
+        assert_rejects_writes(&running_mirror.members[0].client(), &etcd, "was restored").await;
         for number in 0..20 {
             etcd.put("new", format!("{number}")).await.unwrap();
         }
-        paused.members[0].resume();
-        for cluster in [&running, &paused] {
+        paused_mirror.members[0].resume();
+        for cluster in [&running_mirror, &paused_mirror] {
             assert_rejects_writes(&cluster.members[0].client(), &etcd, "was restored").await;
             assert_not_ready(&cluster.members[0], "was restored");
             assert_ctl_fails(cluster, &["cutover"], "was restored");
         }
         // Mirroring does not resume after a restart.
-        paused.members[0].terminate().await;
-        paused.members[0].restart().await;
-        assert_not_ready(&paused.members[0], "was restored");
+        paused_mirror.members[0].terminate().await;
+        paused_mirror.members[0].restart().await;
+        assert_not_ready(&paused_mirror.members[0], "was restored");
         source.kill();
-        assert_ctl_succeeds(&paused, &["cutover", "--accept-data-loss"]);
-        let client = paused.members[0].client();
+        assert_ctl_succeeds(&paused_mirror, &["cutover", "--accept-data-loss"]);
+        let client = paused_mirror.members[0].client();
         client.put("after", "value").await.unwrap();
-        assert_eq!(http::get(&paused.members[0].address(), "/readyz").status, 200);
+        assert_eq!(http::get(&paused_mirror.members[0].address(), "/readyz").status, 200);
     })
     .await;
 }
@@ -147,9 +147,9 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert_ne!(cluster.leader().await, isolated);
-        let rejected = cluster.members[isolated].client().put("lost", "value").await;
-        let rejected = rejected.unwrap_err();
-        assert!(rejected.message().contains("is not responding"), "{rejected}");
+        let put_result = cluster.members[isolated].client().put("lost", "value").await;
+        let put_error = put_result.unwrap_err();
+        assert!(put_error.message().contains("is not responding"), "{put_error}");
         assert_eq!(source.client().get("lost").await.unwrap().0, None);
     })
     .await;
@@ -174,8 +174,8 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let hole = black_hole().await;
-        let endpoints = format!("--mirror-endpoints={},http://{}", source.endpoint(), hole.0);
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
+        let mirror_flag = format!("--mirror-endpoints={},http://{}", source.endpoint(), hole.0);
+        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         let client = cluster.members[0].client();
         let started = Instant::now();
         let mut slow_writes = 0;
@@ -201,8 +201,8 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
 async fn a_paused_etcd_member_delays_writes_only_briefly() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Cluster::start(Binary::Etcd, 3).await;
-        let endpoints = format!("--mirror-endpoints={}", source.endpoints().join(","));
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
+        let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
+        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         let client = cluster.members[0].client();
         client.put("key", "value").await.unwrap();
         // One of these members is serving the mirror's watch.
@@ -226,22 +226,23 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
     with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
-        let [extra_url, second] =
+        let [extra_url, second_etcd_url] =
             [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
         let listen_flag = |urls: &[&String]| {
             let urls: Vec<_> = urls.iter().map(|url| url.as_str()).collect();
             format!("--listen-client-urls={}", urls.join(","))
         };
-        let source = etcd_builder.clone().flag(listen_flag(&[&etcd_url, &second])).start().await;
+        let source =
+            etcd_builder.clone().flag(listen_flag(&[&etcd_url, &second_etcd_url])).start().await;
         let builder = MemberBuilder::new(Binary::MetaStore);
         let own_url = format!("http://{}", builder.client_address());
         let builder = builder
-            .flag(format!("--mirror-endpoints={etcd_url},{second},{UNREACHABLE_URL}"))
+            .flag(format!("--mirror-endpoints={etcd_url},{second_etcd_url},{UNREACHABLE_URL}"))
             .flag(listen_flag(&[&own_url, &extra_url]));
         let mut member = builder.start().await;
         let client = Client::new(&extra_url);
         retry("the address is served", MIRROR_TIMEOUT, || client.status()).await;
-        // Restart etcd without its `second` URL, so that a source endpoint on this machine is unreachable too. The
+        // Restart etcd without `second_etcd_url`, so that a source endpoint on this machine is unreachable too. The
         // restarted mirror must still bind its listen URL.
         drop(source);
         let _source = etcd_builder.start().await;
@@ -281,7 +282,7 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
     let delayed_frames = Arc::clone(delayed_frames);
     let (shutdown_sender, mut shutdown) = watch::channel(false);
     let channel = source.client().channel;
-    let busy = Arc::new(RwLock::new(()));
+    let hashing_lock = Arc::new(RwLock::new(()));
     let is_compacted = Arc::new(AtomicBool::new(false));
     let service = tower::service_fn(move |request: ::http::Request<hyper::body::Incoming>| {
         let adds_user = request.uri().path().ends_with("/UserAdd");
@@ -290,14 +291,14 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
             .any(|service| request.uri().path().starts_with(service));
         let (shutdown_sender, delayed_frames) =
             (shutdown_sender.clone(), Arc::clone(&delayed_frames));
-        let (channel, busy) = (channel.clone(), Arc::clone(&busy));
+        let (channel, hashing_lock) = (channel.clone(), Arc::clone(&hashing_lock));
         let is_compacted = Arc::clone(&is_compacted);
         async move {
             if request.uri().path().ends_with("/HashKV") {
                 // Give the mirror's members time to switch endpoints before hashing starts.
                 tokio::time::sleep(metastore_tests::scaled_timeout(Duration::from_millis(500)))
                     .await;
-                let _busy = busy.write().await;
+                let _hashing_guard = hashing_lock.write().await;
                 tokio::time::sleep(HASH_TIME).await;
             }
             if request.uri().path().ends_with("/Compact")
@@ -314,12 +315,12 @@ async fn slow_proxy(source: &Member, delayed_frames: &Arc<AtomicUsize>) -> Strin
             Ok::<_, tonic::transport::Error>(response.map(|body| {
                 StreamBody::new(BodyStream::new(body).then(move |frame| {
                     delayed_frames.fetch_add(
-                        usize::from(is_kv_or_watch && busy.try_read().is_err()),
+                        usize::from(is_kv_or_watch && hashing_lock.try_read().is_err()),
                         Ordering::Relaxed,
                     );
-                    let busy = Arc::clone(&busy);
+                    let hashing_lock = Arc::clone(&hashing_lock);
                     async move {
-                        drop(busy.read().await);
+                        drop(hashing_lock.read().await);
                         frame
                     }
                 }))
@@ -428,8 +429,8 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
         };
         for user in ["alice:apple", "bob:bean"] {
             relay.set(Link::with_bandwidth(200_000));
-            let added = ctl_at(&source.endpoint(), &["user", "add", user]);
-            assert!(added.status.success(), "{added:?}");
+            let output = ctl_at(&source.endpoint(), &["user", "add", user]);
+            assert!(output.status.success(), "{output:?}");
             eventually("the users are being copied", MIRROR_TIMEOUT, check_exists(true)).await;
             if user == "bob:bean" {
                 member.kill();
@@ -489,12 +490,12 @@ async fn one_member_over_its_quota_blocks_a_cutover() {
             let put = client.put(format!("large{number}"), value).await;
             put.unwrap();
         }
-        let small = (cluster.leader().await + 1) % 3;
-        let member = &mut cluster.members[small];
+        let follower = (cluster.leader().await + 1) % 3;
+        let member = &mut cluster.members[follower];
         member.add_flag("--quota-backend-bytes=1000000");
         member.terminate().await;
         member.restart().await;
-        assert_ne!(cluster.leader().await, small);
+        assert_ne!(cluster.leader().await, follower);
         assert_ctl_fails(
             &cluster,
             &["cutover", "--dry-run"],
@@ -557,9 +558,9 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
         let source = Member::start(Binary::Etcd).await;
         let relays =
             [(); 2].map(|()| Relay::start(&source.address(), Link::with_bandwidth(100_000)));
-        let [one, other] = relays.each_ref().map(Relay::address);
-        let endpoints = format!("--mirror-endpoints=http://{one},http://{other}");
-        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
+        let [first_relay, second_relay] = relays.each_ref().map(Relay::address);
+        let mirror_flag = format!("--mirror-endpoints=http://{first_relay},http://{second_relay}");
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         let (etcd, mirror) = (source.client(), &mut cluster.members[0]);
         etcd.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror.client()).await;
@@ -578,8 +579,8 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let relay = Relay::start(&source.address(), Link::with_bandwidth(100_000));
-        let endpoints = format!("--mirror-endpoints=http://{}", relay.address());
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&endpoints]).await;
+        let mirror_flag = format!("--mirror-endpoints=http://{}", relay.address());
+        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
         let (etcd, mirror) = (source.client(), cluster.members[0].client());
         mirror.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror).await;
@@ -598,9 +599,9 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
             let mut source = Member::start(Binary::Etcd).await;
             source.client().put("old", "value").await.unwrap();
             source.terminate().await;
-            let data = source.data_dir().to_owned();
-            let backup = data.with_file_name("backup");
-            copy_dir(&data, &backup);
+            let data_dir = source.data_dir().to_owned();
+            let backup = data_dir.with_file_name("backup");
+            copy_dir(&data_dir, &backup);
             source.restart().await;
             let mut cluster = start_mirror(&source).await;
             let mirror = &mut cluster.members[0];
@@ -608,14 +609,14 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
 
             mirror.terminate().await;
             source.terminate().await;
-            std::fs::remove_dir_all(&data).unwrap();
-            copy_dir(&backup, &data);
+            std::fs::remove_dir_all(&data_dir).unwrap();
+            copy_dir(&backup, &data_dir);
             source.restart().await;
             let etcd = source.client();
             etcd.put("instead", "value").await.unwrap();
-            let next = etcd.put("next", "value").await.unwrap();
+            let next_revision = etcd.put("next", "value").await.unwrap();
             if should_compact {
-                compact(&etcd, next).await;
+                compact(&etcd, next_revision).await;
             }
             mirror.restart().await;
             assert_rejects_writes(&mirror.client(), &etcd, reason).await;

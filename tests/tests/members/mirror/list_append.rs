@@ -92,21 +92,21 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
 }
 
 /// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the command until it
-/// succeeds, or fails with an error that contains the `already_done` argument.
+/// succeeds, or fails with an error that contains the `already_done_message` argument.
 async fn switch_authority_and_kill_leader(
     cluster: &mut Cluster,
     arguments: &[&str],
-    already_done: &str,
+    already_done_message: &str,
 ) {
     let leader = cluster.leader().await;
     let endpoints = format!("--endpoints={}", cluster.endpoints().join(","));
     let spawn =
         || ctl_command().arg(&endpoints).args(arguments).stdout(Stdio::null()).spawn().unwrap();
     let pause_count = || cluster.members[leader].log().matches("CUTTING_OVER").count();
-    let before = pause_count();
+    let earlier_pause_count = pause_count();
     let mut command = spawn();
     let wait_for_pause = async {
-        while pause_count() == before {
+        while pause_count() == earlier_pause_count {
             if command.try_wait().unwrap().is_some_and(|status| !status.success()) {
                 command = spawn();
             }
@@ -123,7 +123,11 @@ async fn switch_authority_and_kill_leader(
     eventually("the other cluster is authoritative", TEST_TIMEOUT, || async {
         let output = tokio::task::block_in_place(|| metastorectl(cluster, arguments));
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() || error.contains(already_done) { Ok(()) } else { Err(error) }
+        if output.status.success() || error.contains(already_done_message) {
+            Ok(())
+        } else {
+            Err(error)
+        }
     })
     .await;
 }

@@ -93,8 +93,8 @@ async fn non_utf8_bytes_are_preserved() {
         );
     }
 
-    let granted = String::from_utf8(run(&member, b"lease grant 1000", b"")).unwrap();
-    let lease = granted.split(' ').nth(1).unwrap();
+    let grant_output = String::from_utf8(run(&member, b"lease grant 1000", b"")).unwrap();
+    let lease = grant_output.split(' ').nth(1).unwrap();
     let put = [b"put l\xff x --lease=", lease.as_bytes()].concat();
     assert_eq!(run(&member, &put, b""), b"OK\n");
     let output = run(&member, format!("lease timetolive {lease} --keys").as_bytes(), b"");

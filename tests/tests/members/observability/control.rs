@@ -322,8 +322,8 @@ struct Cli {
     binary: PathBuf,
     endpoint: String,
     dir: tempfile::TempDir,
-    member: u64,
-    cluster: u64,
+    member_id: u64,
+    cluster_id: u64,
     lease: String,
 }
 
@@ -335,8 +335,8 @@ impl Cli {
             binary,
             endpoint: member.address(),
             dir: tempfile::tempdir().unwrap(),
-            member: header.member_id,
-            cluster: header.cluster_id,
+            member_id: header.member_id,
+            cluster_id: header.cluster_id,
             lease: "0".into(),
         }
     }
@@ -347,7 +347,7 @@ impl Cli {
         let arguments = line.split(' ').map(|argument| {
             let argument = argument
                 .replace("{lease}", &self.lease)
-                .replace("{member}", &format!("{:x}", self.member))
+                .replace("{member}", &format!("{:x}", self.member_id))
                 .replace("{dir}", &dir)
                 .replace("{empty}", "")
                 .replace("{space}", " ");
@@ -368,7 +368,7 @@ impl Cli {
         // A command that does not read stdin may have closed it.
         let _ = stdin.write_all(&expand_invalid_utf8(input));
         drop(stdin);
-        let output = wait(child);
+        let output = wait_or_kill(child);
         let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
         if line.starts_with("lease grant 1000")
             && let Some(id) = stdout.split(' ').nth(1)
@@ -386,39 +386,39 @@ impl Cli {
 
     /// Describes a protobuf response: its header revision, and the remaining bytes with IDs and addresses masked.
     /// Other output is treated as text.
-    fn normalize_protobuf(&self, line: &str, bytes: &[u8], dir: &str) -> String {
+    fn normalize_protobuf(&self, command_line: &str, bytes: &[u8], dir: &str) -> String {
         let header = match bytes {
             [0x0a, length, rest @ ..] if rest.len() >= usize::from(*length) => {
                 pb::ResponseHeader::decode(&rest[..usize::from(*length)]).ok()
             }
             _ => None,
         };
-        let Some(header) = header.filter(|header| header.member_id == self.member) else {
+        let Some(header) = header.filter(|header| header.member_id == self.member_id) else {
             // For some lease responses, etcdctl encodes only the header.
             return match pb::ResponseHeader::decode(bytes) {
-                Ok(header) if header.member_id == self.member => {
+                Ok(header) if header.member_id == self.member_id => {
                     format!("the header of revision {}\n", header.revision)
                 }
-                _ => self.normalize(line, &String::from_utf8_lossy(bytes), dir),
+                _ => self.normalize(command_line, &String::from_utf8_lossy(bytes), dir),
             };
         };
-        assert_eq!(header.cluster_id, self.cluster);
+        assert_eq!(header.cluster_id, self.cluster_id);
         // Compare member responses as text, because their length prefixes depend on IDs and ports. A MemberUpdate
         // response also decodes as a MemberList response.
-        if line.starts_with("member") {
+        if command_line.starts_with("member") {
             let decoded = pb::MemberListResponse::decode(bytes).unwrap();
-            return self.normalize(line, &format!("{decoded:?}\n"), dir);
+            return self.normalize(command_line, &format!("{decoded:?}\n"), dir);
         }
         let mut rest = hex(&bytes[2 + usize::from(bytes[1])..]);
         let lease = u64::from_str_radix(&self.lease, 16).unwrap_or(0);
-        for (id, name) in [(self.member, "<member>"), (lease, "<lease>")] {
+        for (id, name) in [(self.member_id, "<member>"), (lease, "<lease>")] {
             let mut encoded = Vec::new();
             prost::encoding::encode_varint(id, &mut encoded);
             if id != 0 {
                 rest = rest.replace(&hex(&encoded), name);
             }
         }
-        if line.starts_with("lease timetolive") {
+        if command_line.starts_with("lease timetolive") {
             for ttl in REMAINING_TTL {
                 let mut encoded = Vec::new();
                 prost::encoding::encode_varint(ttl, &mut encoded);
@@ -429,42 +429,44 @@ impl Cli {
         format!("revision {} {rest}\n", header.revision)
     }
 
-    fn normalize(&self, line: &str, stdout: &str, dir: &str) -> String {
+    fn normalize(&self, command_line: &str, stdout: &str, dir: &str) -> String {
         let lease = i64::from_str_radix(&self.lease, 16).unwrap_or(0);
         let mut text = stdout
-            .replace(&format!("{:x}", self.member), "<member>")
-            .replace(&self.member.to_string(), "<member>")
-            .replace(&format!("{:x}", self.cluster), "<cluster>")
-            .replace(&self.cluster.to_string(), "<cluster>")
+            .replace(&format!("{:x}", self.member_id), "<member>")
+            .replace(&self.member_id.to_string(), "<member>")
+            .replace(&format!("{:x}", self.cluster_id), "<cluster>")
+            .replace(&self.cluster_id.to_string(), "<cluster>")
             .replace(&self.endpoint, "<endpoint>")
             .replace(dir, "<dir>");
         if lease != 0 {
             text = text.replace(&self.lease, "<lease>").replace(&lease.to_string(), "<lease>");
         }
-        if line.starts_with("lease timetolive") {
+        if command_line.starts_with("lease timetolive") {
             text = REMAINING_TTL.fold(text, |text, ttl| text.replace(&ttl.to_string(), "<ttl>"));
         }
         // The output of these commands has random IDs, timings, or column widths that depend on an ID or a port.
-        let nondeterministic =
+        let nondeterministic_commands =
             ["lease grant 60", "lock name echo", "member add learning", "member update", "hashkv"];
-        if nondeterministic.iter().any(|command| line.contains(command)) {
+        if nondeterministic_commands.iter().any(|command| command_line.contains(command)) {
             return text
                 .split_inclusive('\n')
-                .map(|part| mask_numbers(&sort_initial_cluster(part)))
+                .map(|output_line| mask_numbers(&sort_initial_cluster(output_line)))
                 .collect();
         }
-        let volatile = ["took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table"];
+        let volatile_markers =
+            ["took", "Took", "dbSize", "DBSize", "peerURLs", "PeerURL", "-w table"];
         text.split_inclusive('\n')
-            .map(|part| {
-                let is_volatile =
-                    volatile.iter().any(|word| part.contains(word) || line.contains(word));
+            .map(|output_line| {
+                let is_volatile = volatile_markers
+                    .iter()
+                    .any(|word| output_line.contains(word) || command_line.contains(word));
                 if is_volatile
-                    || line.starts_with("endpoint status")
-                    || line.starts_with("member list")
+                    || command_line.starts_with("endpoint status")
+                    || command_line.starts_with("member list")
                 {
-                    mask_numbers(part)
+                    mask_numbers(output_line)
                 } else {
-                    part.to_owned()
+                    output_line.to_owned()
                 }
             })
             .collect()
@@ -510,7 +512,7 @@ fn mask_numbers(text: &str) -> String {
     masked
 }
 
-fn wait(mut child: std::process::Child) -> std::process::Output {
+fn wait_or_kill(mut child: std::process::Child) -> std::process::Output {
     let start = std::time::Instant::now();
     loop {
         if child.try_wait().unwrap().is_some() {
@@ -597,7 +599,7 @@ async fn environment_variables_match_etcdctl() {
                 .stderr(Stdio::piped())
                 .spawn()
                 .unwrap();
-            let output = wait(child);
+            let output = wait_or_kill(child);
             let printed = String::from_utf8_lossy(&output.stdout);
             // Drop the version line that only metastorectl prints, and the timings.
             let printed: String = printed
@@ -733,8 +735,8 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     let holder = RunningCommand::start(&endpoint, &["lock", "door"]);
     assert!(holder.next_line().starts_with("door/"));
     let waiter = RunningCommand::start(&endpoint, &["lock", "door"]);
-    let early = waiter.lines.recv_timeout(Duration::from_millis(300));
-    assert!(early.is_err(), "two clients hold the lock");
+    let early_line = waiter.lines.recv_timeout(Duration::from_millis(300));
+    assert!(early_line.is_err(), "two clients hold the lock");
     holder.interrupt();
     assert!(waiter.next_line().starts_with("door/"));
     drop((holder, waiter));
@@ -753,8 +755,8 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     assert_eq!(listener.next_line(), "second");
     drop((first, second, listener));
 
-    let granted = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).next_line();
-    let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
+    let grant_output = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).next_line();
+    let lease = grant_output.split_whitespace().nth(1).unwrap().to_owned();
     let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
         assert!(keep_alive.next_line().contains("keepalived with TTL(3)"));
@@ -799,7 +801,7 @@ fn help(binary: &Path, command: &[String]) -> String {
 
 /// Returns the subcommands listed in the help text of an etcd tool.
 fn subcommands(help: &str) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut names = Vec::new();
     let mut in_command_list = false;
     for line in help.lines() {
         if line.ends_with(" commands") || line == "Available Commands:" {
@@ -807,10 +809,10 @@ fn subcommands(help: &str) -> Vec<String> {
         } else if line.is_empty() {
             in_command_list = false;
         } else if let (true, Some(name)) = (in_command_list, line.split_whitespace().next()) {
-            found.push(name.to_owned());
+            names.push(name.to_owned());
         }
     }
-    found
+    names
 }
 
 fn flags(help: &str) -> BTreeSet<&str> {
@@ -838,13 +840,13 @@ fn compare_commands(etcd_tool: &Path, ours: &Path, command: &[String], missing: 
     }
     let our_help = help(ours, command);
     // Our tools accept these flags, but need not list them in the help text.
-    let hidden = ["help", "timeout", "initial-memory-map-size"];
+    let hidden_flags = ["help", "timeout", "initial-memory-map-size"];
     for flag in flags(&etcd_help).difference(&flags(&our_help)) {
         // A flag is defined at the start of a line. Elsewhere it is only mentioned.
         let is_defined = etcd_help.lines().any(|line| {
             line.trim_start().trim_start_matches("-w, ").starts_with(&format!("--{flag}"))
         });
-        if is_defined && !hidden.contains(flag) {
+        if is_defined && !hidden_flags.contains(flag) {
             missing.push(format!("{} --{flag}", command.join(" ")));
         }
     }

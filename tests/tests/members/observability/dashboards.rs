@@ -57,9 +57,12 @@ fn assert_metrics_exist(location: &str, expression: &str) {
             "{location}: the server does not export {name}: {expression}"
         );
     }
-    let open = expression.matches(['(', '{', '[']).count();
-    let closed = expression.matches([')', '}', ']']).count();
-    assert_eq!(open, closed, "{location}: unbalanced brackets in {expression}");
+    let opening_brackets = expression.matches(['(', '{', '[']).count();
+    let closing_brackets = expression.matches([')', '}', ']']).count();
+    assert_eq!(
+        opening_brackets, closing_brackets,
+        "{location}: unbalanced brackets in {expression}"
+    );
 }
 
 #[test]
@@ -116,14 +119,14 @@ fn dashboard_uses_only_exported_metrics() {
     let path = docs_dir().join("monitoring/dashboard.json");
     let text = fs::read_to_string(&path).unwrap();
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
-    let mut expressions = 0;
+    let mut expression_count = 0;
     let mut ids = BTreeSet::new();
     for panel in dashboard["panels"].as_array().expect("panels") {
         let title = panel["title"].as_str().expect("a title");
         assert!(ids.insert(panel["id"].as_u64().expect("an id")), "{title}");
         for target in panel["targets"].as_array().into_iter().flatten() {
             assert_metrics_exist(title, target["expr"].as_str().expect("an expression"));
-            expressions += 1;
+            expression_count += 1;
         }
     }
     for variable in dashboard["templating"]["list"].as_array().expect("variables") {
@@ -131,7 +134,7 @@ fn dashboard_uses_only_exported_metrics() {
             assert_metrics_exist("a variable", query);
         }
     }
-    assert!(expressions > 30);
+    assert!(expression_count > 30);
 }
 
 #[test]
@@ -142,10 +145,10 @@ fn every_alert_has_a_rule_test() {
             serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap()
         };
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
-        let mut fired = String::new();
+        let mut fired_alerts = String::new();
         for test in list(&read(".test.yaml")["tests"]) {
             let checks = list(&test["alert_rule_test"]).into_iter();
-            fired.extend(
+            fired_alerts.extend(
                 checks
                     .filter(|item| item["exp_alerts"][0].is_object())
                     .map(|item| item["alertname"].to_string()),
@@ -153,10 +156,15 @@ fn every_alert_has_a_rule_test() {
             let samples = list(&test["promql_expr_test"])
                 .into_iter()
                 .flat_map(|item| list(&item["exp_samples"]));
-            fired.extend(samples.map(|sample| sample["labels"].as_str().unwrap().to_owned()));
+            fired_alerts
+                .extend(samples.map(|sample| sample["labels"].as_str().unwrap().to_owned()));
         }
         for rule in list(&read(".yaml")["groups"]).iter().flat_map(|group| list(&group["rules"])) {
-            assert!(fired.contains(&rule["alert"].to_string()), "no test fires {}", rule["alert"]);
+            assert!(
+                fired_alerts.contains(&rule["alert"].to_string()),
+                "no test fires {}",
+                rule["alert"]
+            );
         }
     }
 }

@@ -21,8 +21,8 @@ async fn debug_vars_and_profiles_are_served() {
     let variables: serde_json::Value = serde_json::from_slice(&response.body).expect("valid JSON");
     assert_eq!(variables["raft.status"]["raftState"], "StateLeader");
     assert!(variables["file_descriptor_limit"].as_u64() > Some(0));
-    let rejected = http::request(&member.address(), "POST", "/debug/vars", "");
-    assert_eq!((rejected.status, rejected.header("allow")), (405, "GET"));
+    let post_response = http::request(&member.address(), "POST", "/debug/vars", "");
+    assert_eq!((post_response.status, post_response.header("allow")), (405, "GET"));
 
     let index = http::get(&member.address(), "/debug/pprof/");
     assert!(index.text().contains("profile"), "{}", index.text());

@@ -217,12 +217,13 @@ async fn an_unresponsive_endpoint_is_skipped() {
     let mut paused = Member::start(Binary::MetaStore).await;
     paused.pause();
     // This member's port is open, but it is still waiting for a peer.
-    let waiting = MemberBuilder::new(Binary::MetaStore);
-    let other = ("other".to_owned(), "http://127.0.0.1:1".to_owned());
-    let initial_member = (waiting.member_name().to_owned(), waiting.peer_url());
-    let waiting = waiting.initial_cluster(vec![initial_member, other]).spawn();
-    retry("the port is open", TIMEOUT, || TcpStream::connect(waiting.address())).await;
-    for unresponsive in [&paused, &waiting] {
+    let starting_member = MemberBuilder::new(Binary::MetaStore);
+    let absent_peer = ("other".to_owned(), "http://127.0.0.1:1".to_owned());
+    let initial_member = (starting_member.member_name().to_owned(), starting_member.peer_url());
+    let starting_member =
+        starting_member.initial_cluster(vec![initial_member, absent_peer]).spawn();
+    retry("the port is open", TIMEOUT, || TcpStream::connect(starting_member.address())).await;
+    for unresponsive in [&paused, &starting_member] {
         let endpoints = format!("{},{}", unresponsive.address(), healthy.address());
         for line in ["put a 1", "get a", "lease grant 10"] {
             let output = run(&endpoints, line);
@@ -295,28 +296,28 @@ async fn requests_that_a_learner_rejects_fail_over() {
 async fn a_lock_is_lost_when_its_lease_expires() {
     let mut member = Member::start(Binary::MetaStore).await;
     let endpoint = member.endpoint();
-    let granted = run(&endpoint, "lease grant 5");
-    let granted = String::from_utf8(granted.stdout).unwrap();
-    let lease = granted.split(' ').nth(1).unwrap();
+    let grant_output = run(&endpoint, "lease grant 5");
+    let grant_output = String::from_utf8(grant_output.stdout).unwrap();
+    let lease = grant_output.split(' ').nth(1).unwrap();
     let mut lock = RunningCommand::start(&endpoint, &["lock", "a", "--ttl=5"]);
     let script =
         "trap 'echo terminated; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
-    let mut command =
+    let mut lock_with_script =
         RunningCommand::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
     let mut keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
     assert!(lock.next_line().await.starts_with("a/"));
-    assert_eq!(command.next_line().await, "runs");
+    assert_eq!(lock_with_script.next_line().await, "runs");
     assert!(keep_alive.next_line().await.contains("keepalived"));
     // Outlast the TTLs, to show that the leases are renewed.
     tokio::time::sleep(Duration::from_secs(7)).await;
-    assert!(lock.is_running() && command.is_running() && keep_alive.is_running());
+    assert!(lock.is_running() && lock_with_script.is_running() && keep_alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));
-    assert_eq!(command.next_line().await, "terminated");
-    assert_eq!(command.exit_code().await, Some(1));
+    assert_eq!(lock_with_script.next_line().await, "terminated");
+    assert_eq!(lock_with_script.exit_code().await, Some(1));
     assert_eq!(keep_alive.exit_code().await, Some(0));
-    let last = keep_alive.lines.iter().last().unwrap();
-    assert_eq!(last, format!("lease {lease} expired or revoked."));
+    let last_line = keep_alive.lines.iter().last().unwrap();
+    assert_eq!(last_line, format!("lease {lease} expired or revoked."));
 }
 
 /// A `lock` command waits by watching the holder's key. When the command reopens that watch after a member restart, the
@@ -328,9 +329,9 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     let mut holder = RunningCommand::start(&endpoint, &["lock", "a"]);
     assert!(holder.next_line().await.starts_with("a/"));
     let mut waiter = RunningCommand::start(&endpoint, &["lock", "a"]);
-    let mut candidates = run(&endpoint, "get --prefix --keys-only a/");
-    while String::from_utf8_lossy(&candidates.stdout).matches("a/").count() < 2 {
-        candidates = run(&endpoint, "get --prefix --keys-only a/");
+    let mut lock_keys = run(&endpoint, "get --prefix --keys-only a/");
+    while String::from_utf8_lossy(&lock_keys.stdout).matches("a/").count() < 2 {
+        lock_keys = run(&endpoint, "get --prefix --keys-only a/");
     }
     // Give the waiting command time to open its watch.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -338,14 +339,14 @@ async fn a_lock_is_acquired_despite_a_compaction() {
         put(&member, "other", "value").await;
     }
     let revision = member.client().get("other").await.unwrap().1;
-    let compacted = run(&endpoint, &format!("compaction {revision}"));
-    assert!(compacted.status.success(), "{compacted:?}");
+    let output = run(&endpoint, &format!("compaction {revision}"));
+    assert!(output.status.success(), "{output:?}");
     member.kill();
     member.restart().await;
     // Give the waiting command time to reopen its watch.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let holder_id = holder.child.id().try_into().unwrap();
-    kill_process(Pid::from_raw(holder_id).unwrap(), Signal::INT).unwrap();
+    let holder_pid = holder.child.id().try_into().unwrap();
+    kill_process(Pid::from_raw(holder_pid).unwrap(), Signal::INT).unwrap();
     assert_eq!(holder.exit_code().await, Some(0));
     assert!(waiter.next_line().await.starts_with("a/"));
 }

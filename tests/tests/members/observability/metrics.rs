@@ -166,7 +166,7 @@ async fn run_lease_maintenance_and_watch_workload(client: &Client, endpoint: &st
 /// cancel a call whose request stream is still open.
 async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, event_count: usize) {
     let endpoint = endpoint.to_owned();
-    let watching = async move {
+    let watch = async move {
         let client = Client::new(&endpoint);
         let mut responses = start_watch(&client, create).await;
         let mut events = 0;
@@ -176,7 +176,7 @@ async fn watch_and_disconnect(endpoint: &str, create: pb::WatchCreateRequest, ev
     };
     tokio::task::spawn_blocking(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(watching);
+        runtime.block_on(watch);
     })
     .await
     .unwrap();
@@ -206,13 +206,13 @@ async fn wait_for_watch_close(member: &Member) -> BTreeMap<String, Family> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn metric_names_types_and_labels_match_etcd() {
-    let mut observed = Vec::new();
+    let mut scrapes = Vec::new();
     for binary in [Binary::Etcd, Binary::MetaStore] {
         let member = start(binary).await;
         run_workload(&member).await;
-        observed.push(wait_for_watch_close(&member).await);
+        scrapes.push(wait_for_watch_close(&member).await);
     }
-    let [expected, got] = observed.try_into().expect("two stores");
+    let [expected, got] = scrapes.try_into().expect("two stores");
     let mut report = String::new();
     for (name, expected) in &expected {
         if ETCD_ONLY.iter().any(|(prefix, _)| name.starts_with(prefix)) {
@@ -294,10 +294,10 @@ fn deltas(
     before: &BTreeMap<String, Family>,
     after: &BTreeMap<String, Family>,
 ) -> BTreeMap<(String, Labels), f64> {
-    let none = Family::default();
+    let empty_family = Family::default();
     let mut deltas = BTreeMap::new();
     for name in COMPARED_FAMILIES {
-        let before = before.get(*name).unwrap_or(&none);
+        let before = before.get(*name).unwrap_or(&empty_family);
         let after = after.get(*name).unwrap_or_else(|| panic!("{name} is missing"));
         let is_histogram = after.kind == "histogram";
         for ((sample, labels), value) in &after.samples {
@@ -315,7 +315,7 @@ fn deltas(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
 async fn counter_values_match_etcd() {
-    let mut observed = Vec::new();
+    let mut deltas_by_store = Vec::new();
     for binary in [Binary::Etcd, Binary::MetaStore] {
         let member = start(binary).await;
         // Wait for the cluster version, which is set by an asynchronous proposal.
@@ -331,9 +331,9 @@ async fn counter_values_match_etcd() {
         })
         .await;
         run_workload(&member).await;
-        observed.push(deltas(&before, &wait_for_watch_close(&member).await));
+        deltas_by_store.push(deltas(&before, &wait_for_watch_close(&member).await));
     }
-    let [expected, got] = observed.try_into().expect("two stores");
+    let [expected, got] = deltas_by_store.try_into().expect("two stores");
     let mut report = String::new();
     for (key, expected) in &expected {
         let got = got.get(key);
@@ -372,7 +372,7 @@ async fn two_puts_and_a_cancelled_watch_produce_exact_samples() {
         "grpc_server_started_total{grpc_method=\"UserAdd\",\
          grpc_service=\"etcdserverpb.Auth\",grpc_type=\"unary\"} 0",
     ] {
-        assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        assert!(text.lines().any(|actual_line| actual_line == line), "{line}\n{text}");
     }
     assert!(
         !text.contains("grpc_server_handling_seconds"),
