@@ -92,7 +92,7 @@ async fn kill_leader_before_commit(etcd: &mut Cluster, workload: &Workload) {
 }
 
 /// Runs a cutover or rollback, and kills the leader once it has paused writes. Then retries the command until it
-/// succeeds, or fails with an error that contains the `already_done_message` argument.
+/// succeeds, or fails with an error that contains `already_done_message`.
 async fn switch_authority_and_kill_leader(
     cluster: &mut Cluster,
     arguments: &[&str],

@@ -337,7 +337,7 @@ async fn counter_values_match_etcd() {
     let mut report = String::new();
     for (key, expected) in &expected {
         let got = got.get(key);
-        // A metric that is 0 in etcd may be missing.
+        // A metric that is 0 in etcd may be missing in MetaStore.
         if got.copied().unwrap_or(0.0) != *expected {
             let _ = writeln!(report, "{key:?}: etcd {expected}, got {got:?}");
         }
