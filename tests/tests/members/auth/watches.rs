@@ -61,7 +61,7 @@ impl Stream {
     }
 }
 
-/// Runs the script while watching `r1`, and returns all responses. A line is `create r1`, `create b1`, `next` or a session command.
+/// Runs the script while watching `r1`. Returns all responses. A line is `create r1|b1`, `next` or a session command.
 async fn transcript(session: &mut Session, caller: &str, script: &str) -> Vec<String> {
     let mut stream = Stream::open(session, caller, "r1").await;
     let mut transcript = vec![stream.next().await];

@@ -86,8 +86,8 @@ async fn a_restored_source_is_detected() {
         let backup = data_dir.with_file_name("backup");
         copy_dir(&data_dir, &backup);
         source.restart().await;
-        // One mirror sees the revision go backwards. The other is paused until the restored source has passed the pre-restore
-        // revision.
+        // One mirror sees the revision go backwards. The other is paused until the restored source has passed the
+        // pre-restore revision.
         let running_mirror = start_mirror(&source).await;
         let mut paused_mirror = start_mirror(&source).await;
         for number in 0..10 {
