@@ -61,7 +61,7 @@ for machine in a:1 b:2; do
     printf '%s\n' "link set lo up" "link set eth0 up" "address add 10.0.0.${machine#*:}/24 dev eth0" | ip -n "$netns-${machine%:*}" -batch -
 done
 
-container=(systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --resolv-conf=off --timezone=off --console=pipe)
+nspawn=(systemd-nspawn --quiet --register=no --keep-unit --link-journal=no --resolv-conf=off --timezone=off --console=pipe)
 # on MACHINE COMMAND…: runs COMMAND inside the container of machine a or b.
 on() {
     nsenter --all --target "$(pgrep --newest --parent "${pids[$1]}")" env --chdir=/srv - HOME=/srv \
@@ -84,7 +84,7 @@ for machine in a b; do
     cp -a "$debian" "$work/$machine"
     cp "$dist"/*.deb "$dist"/*.tar.gz "$work/$machine/srv"
     echo "127.0.0.1 localhost $machine" >"$work/$machine/etc/hosts"
-    "${container[@]}" --boot --directory "$work/$machine" --network-namespace-path "/run/netns/$netns-$machine" >"$work/$machine.log" 2>&1 &
+    "${nspawn[@]}" --boot --directory "$work/$machine" --network-namespace-path "/run/netns/$netns-$machine" >"$work/$machine.log" 2>&1 &
     pids[$machine]=$!
     eventually on $machine systemctl is-active multi-user.target
 done
@@ -142,12 +142,12 @@ mkdir "$work/image" "$work/images"
 tar --extract --file "$dist"/*-images.tar --directory "$work/images"
 tar --extract --file "$work/images/metastore.tar" --directory "$work/image"
 grep -q ^Version: "$work/image/var/lib/dpkg/status.d/libc6"
-config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
-expect null config Entrypoint
+image_config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
+expect null image_config Entrypoint
 # in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of machine a.
 in_image() {
-    exec ip netns exec "$netns-a" env -i "$(config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
-        --root "$work/image" --wd "$(config WorkingDir)" --setuid "$(config User)" "$@"
+    exec ip netns exec "$netns-a" env -i "$(image_config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
+        --root "$work/image" --wd "$(image_config WorkingDir)" --setuid "$(image_config User)" "$@"
 }
 # check_server_starts COMMAND…: starts a server from the image, waits until a typical Docker Compose health check
 # passes, and kills the server.
@@ -161,7 +161,7 @@ check_server_starts() {
     eventually eval "! (in_image etcdctl ${tls:-} --command-timeout=1s endpoint health)"
 }
 mkdir "$work/image/proc"
-check_server_starts "$(config 'Cmd[]')"
+check_server_starts "$(image_config 'Cmd[]')"
 test -d "$work/image/var/lib/etcd/default.etcd"
 # The command line that Testcontainers uses.
 check_server_starts etcd --name=default --data-dir=/data.etcd --listen-client-urls=http://0.0.0.0:2379 --advertise-client-urls=http://default:2379
@@ -174,7 +174,7 @@ if [ -n "${KUBEADM:-}" ]; then
     ip -n "$netns-a" route add default via 10.0.0.2
     for phase in "certs etcd-ca" "certs etcd-server" "certs etcd-peer" "certs etcd-healthcheck-client" "etcd local"; do
         # shellcheck disable=SC2086 # Word splitting is intended.
-        "${container[@]}" --directory "$work/a" --network-namespace-path "/run/netns/$netns-a" kubeadm init phase $phase >"$work/output" 2>&1 ||
+        "${nspawn[@]}" --directory "$work/a" --network-namespace-path "/run/netns/$netns-a" kubeadm init phase $phase >"$work/output" 2>&1 ||
             die "$(cat "$work/output")"
     done
     cp -a "$work/a/etc/kubernetes" "$work/image/etc/"

@@ -150,8 +150,8 @@ incident_operator() {
     eventually "the StatefulSet owns its PVC" is_owned
     record_state seventh
     kubectl -n seventh delete parcel db
-    has_no_claim() { is_missing -n seventh statefulset db && kubectl -n seventh delete pods --all --grace-period=0 --force && is_missing -n seventh pvc data-db-0; }
-    eventually "the garbage collector has deleted the PVC" has_no_claim
+    finish_pvc_deletion() { is_missing -n seventh statefulset db && kubectl -n seventh delete pods --all --grace-period=0 --force && is_missing -n seventh pvc data-db-0; }
+    eventually "the garbage collector has deleted the PVC" finish_pvc_deletion
     recover seventh "deleted .* in seventh: .*Parcel"
     eventually "the StatefulSet owns its PVC again" is_owned
 }
@@ -179,7 +179,7 @@ pick() { picked=${*:RANDOM % $# + 1:1}; }
 
 # random_incident NUMBER: causes an incident, makes further changes, runs an undo, then reverts the undo.
 random_incident() {
-    local namespace=random-$1 kind=Widget$1 before port name scenario status=0
+    local namespace=random-$1 kind=Widget$1 restore_point port name scenario status=0
     crd "$kind" v1 | apply_stdin
     kubectl wait --for=condition=Established crd "${kind,}s.shop.example" >/dev/null
     { object v1/Namespace "" "$namespace" && application "$namespace" production && object "shop.example/v1/$kind" "$namespace" one; } | apply_stdin
@@ -191,7 +191,7 @@ random_incident() {
     done
     eventually "the PVCs are bound" pvcs_are_bound "$namespace"
     port=$(kubectl -n "$namespace" get service front -o jsonpath='{.spec.ports[0].nodePort}')
-    before=$(etcdctl get / -w fields | sed -n 's/^"Revision" : //p')
+    restore_point=$(etcdctl get / -w fields | sed -n 's/^"Revision" : //p')
 
     pick namespace objects wipe wipe apply
     scenario=$picked
@@ -213,24 +213,24 @@ random_incident() {
             policy) kubectl patch pv "$namespace-a" -p '{"spec":{"persistentVolumeReclaimPolicy":"Retain"}}' ;;
         esac >/dev/null 2>&1 || true
     done
-    is_settled() { ! kubectl get pv -o jsonpath='{range .items[*]}{.status.phase}{.spec.persistentVolumeReclaimPolicy}{"\n"}{end}' | grep ReleasedDelete; }
+    released_pvs_are_deleted() { ! kubectl get pv -o jsonpath='{range .items[*]}{.status.phase}{.spec.persistentVolumeReclaimPolicy}{"\n"}{end}' | grep ReleasedDelete; }
     sleep 2
-    eventually "the controller has reclaimed the PVs of deleted PVCs" is_settled
+    eventually "the controller has reclaimed the PVs of deleted PVCs" released_pvs_are_deleted
     print_state >"$work/state"
     list_volume_files >"$work/files"
 
     # Cycle through the kinds of undo.
-    set -- "$1" "incident/$(newest_incident "namespace/$namespace")" "namespace/$namespace --at=$before" "namespace/$namespace --at=$before --exact" \
-        "namespace/$namespace --at=$before --exact --allow-delete=claims,namespaces,finalizers" "prefix=/registry/persistentvolumes/$namespace- --at=$before --overwrite"
+    set -- "$1" "incident/$(newest_incident "namespace/$namespace")" "namespace/$namespace --at=$restore_point" "namespace/$namespace --at=$restore_point --exact" \
+        "namespace/$namespace --at=$restore_point --exact --allow-delete=claims,namespaces,finalizers" "prefix=/registry/persistentvolumes/$namespace- --at=$restore_point --overwrite"
     picked=${*:($1 - 1) % ($# - 1) + 2:1}
     say "random incident $1 of seed ${SEED:-1}: $scenario; undo $picked"
     # shellcheck disable=SC2086 # Word splitting is intended.
-    "$history" undo $picked --yes --recheck-after=0s >"$work/undone" || status=$?
-    cat "$work/undone"
+    "$history" undo $picked --yes --recheck-after=0s >"$work/undo-output" || status=$?
+    cat "$work/undo-output"
     # The exit status is 3 if and only if the undo refuses to write an object, which it reports as `omit`.
-    [ $status = "$(grep -q '^  omit' "$work/undone" && echo 3 || echo 0)" ]
+    [ $status = "$(grep -q '^  omit' "$work/undo-output" && echo 3 || echo 0)" ]
     check_invariants
-    if name=$(grep -o 'revert=[^ ]*' "$work/undone"); then
+    if name=$(grep -o 'revert=[^ ]*' "$work/undo-output"); then
         "$history" undo "$name" --yes --recheck-after=0s --allow-delete=claims,volumes,namespaces,finalizers || [ $? = 3 ]
         check_invariants
     fi
@@ -242,10 +242,10 @@ check_invariants() {
     sleep 4
     no_file_is_lost
     # Each PV with the reclaim policy Delete must still have its PVC, or its files would be deleted later.
-    kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/claims"
-    kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claimed"
-    output_is "" comm -13 "$work/claims" "$work/claimed"
-    kubectl get -A "$(kubectl api-resources --verbs=list -o name | grep -v componentstatuses | paste -sd,)" -o name >/dev/null 2>"$work/listing" || { cat "$work/listing" && false; }
+    kubectl get -A pvc -o jsonpath='{range .items[*]}{.metadata.uid}{"\n"}{end}' | sort >"$work/pvc-uids"
+    kubectl get pv -o jsonpath='{range .items[?(@.spec.persistentVolumeReclaimPolicy=="Delete")]}{.spec.claimRef.uid}{"\n"}{end}' | sed '/^$/d' | sort >"$work/claim-ref-uids"
+    output_is "" comm -13 "$work/pvc-uids" "$work/claim-ref-uids"
+    kubectl get -A "$(kubectl api-resources --verbs=list -o name | grep -v componentstatuses | paste -sd,)" -o name >/dev/null 2>"$work/list-errors" || { cat "$work/list-errors" && false; }
     output_is "" eval "kubectl get -A services -o jsonpath='{.items[*].spec.clusterIP} {..nodePort}' | tr ' ' '\n' | sort | uniq -d"
 }
 

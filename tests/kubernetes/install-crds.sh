@@ -15,7 +15,7 @@ say() { echo "tests/kubernetes/install-crds.sh: $*" >&2; }
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-if [ ! -d "$cache/made" ]; then
+if [ ! -d "$cache/generated" ]; then
     go=$("$(dirname "${BASH_SOURCE[0]}")/../tools/go.sh")
     say "generating the CRDs of cert-manager $CERT_MANAGER_VERSION and the Prometheus operator $PROMETHEUS_OPERATOR_VERSION"
     export GOTOOLCHAIN=local GOFLAGS='-mod=mod -buildvcs=false' CGO_ENABLED=0 GOWORK=off
@@ -34,8 +34,8 @@ if [ ! -d "$cache/made" ]; then
     go mod tidy 2>/dev/null
     nice go build -o controller-gen sigs.k8s.io/controller-tools/cmd/controller-gen
     ./controller-gen crd:allowDangerousTypes=true,generateEmbeddedObjectMeta=true \
-        "${types[@]/#/paths=}" output:crd:dir=made >&2
-    for file in "${CRDS[@]}"; do mv "made/$file.yaml" "$cache/partial/"; done
-    mv "$cache/partial" "$cache/made"
+        "${types[@]/#/paths=}" output:crd:dir=generated >&2
+    for file in "${CRDS[@]}"; do mv "generated/$file.yaml" "$cache/partial/"; done
+    mv "$cache/partial" "$cache/generated"
 fi
-echo "$cache/made"
+echo "$cache/generated"

@@ -115,7 +115,7 @@ step "the cluster under test is created" eval 'apply_spec && eventually "three m
 step "clients write and read" start_clients busy-clients http://busy:2379
 kill_operators() { while sleep $((RANDOM % 60)); do kill_operator; done; }
 kill_operators &
-operator_killer=$!
+operator_killer_pid=$!
 
 # The next event often arrives before the operator has recovered from the last one.
 inject_fault() {
@@ -129,8 +129,8 @@ while [ $SECONDS -lt $end ]; do
     step_under_load busy-clients "${event//_/ }" inject_fault "$event" "$RANDOM" "$((RANDOM % 100))"
 done
 
-kill "$operator_killer"
-operator_killer=
+kill "$operator_killer_pid"
+operator_killer_pid=
 reapply_and_wait() { apply_spec && eventually "all members serve" all_ready; }
 step_under_load busy-clients "the cluster recovers" reapply_and_wait
 step "the clients' history is checked" stop_clients busy-clients

@@ -2,12 +2,12 @@
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 
 history_store="{s3: {bucket: backups, prefix: archive, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
-archivers=metastore.io/cluster=ledger,app.kubernetes.io/component=history
+archiver_selector=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
 backup_health_matches() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
-ledger() { in_shell ledger metastorectl "$@"; }
+ledger_ctl() { in_shell ledger metastorectl "$@"; }
 # put_marker KEY: writes KEY and prints the revision.
-put_marker() { ledger put "$1" 1 -w json | jq -e .header.revision; }
+put_marker() { ledger_ctl put "$1" 1 -w json | jq -e .header.revision; }
 is_archived() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
 # archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no gaps.
 archiving_continues() {
@@ -17,7 +17,7 @@ archiving_continues() {
     eventually "the archive is healthy" backup_health_matches '^True'
     output_is 0 field msc ledger '{.status.history.gaps}'
 }
-archiver_nodes() { kubectl get pods -l "$archivers" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
+archiver_nodes() { kubectl get pods -l "$archiver_selector" -o json | jq -r '.items[] | select(.metadata.deletionTimestamp == null and .status.phase == "Running") | .spec.nodeName'; }
 
 start_object_store
 enable_archiving() {
@@ -42,21 +42,21 @@ wait_for_verification() {
     kubectl logs job/ledger-history-test | grep "matches the live data"
 }
 step "a Job test-restores the archive" wait_for_verification
-secure_ledger() {
+enable_tls_and_auth() {
     patch_cluster ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
     patch_cluster ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
     archiving_continues secured
 }
-step "archiving continues while the cluster enables TLS and authentication" secure_ledger
+step "archiving continues while the cluster enables TLS and authentication" enable_tls_and_auth
 
 delete_and_compact_orders() {
     local number
-    for number in 1 2 3; do ledger put "orders/$number" "order $number"; done
+    for number in 1 2 3; do ledger_ctl put "orders/$number" "order $number"; done
     sleep 2
     date -u +%FT%TZ >"$work/restore-point"
     sleep 2
-    ledger del --prefix orders/
-    ledger compact "$(put_marker later)"
+    ledger_ctl del --prefix orders/
+    ledger_ctl compact "$(put_marker later)"
     sleep 3
 }
 step "keys are deleted, and compacted away" delete_and_compact_orders
@@ -96,9 +96,9 @@ YAML
 }
 step "a new cluster is restored to a point in time, and undo works without an archive" restore_to_new_cluster
 
-kill "$object_store"
-object_store=
-bucket_is_unavailable() { ledger compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" backup_health_matches '^False HistoryBehind'; }
+kill "$object_store_pid"
+object_store_pid=
+bucket_is_unavailable() { ledger_ctl compact "$(put_marker during-outage)" && eventually "BackupHealthy reports the lag" backup_health_matches '^False HistoryBehind'; }
 step "the bucket is unavailable" bucket_is_unavailable
 backup_health >&2
 start_object_store
@@ -150,7 +150,7 @@ step "the cluster is restored to a point in time, and archiving continues" resto
 
 disable_archiving() {
     kubectl patch msc ledger --type=merge -p '{"spec":{"history":null}}'
-    eventually "the archiver's Pods are gone" output_is "" kubectl get pods,deployments,networkpolicies -l "$archivers" -o name
+    eventually "the archiver's Pods are gone" output_is "" kubectl get pods,deployments,networkpolicies -l "$archiver_selector" -o name
     kubectl delete msc ledger --timeout="${timeout_seconds}s"
     [ -n "$(find "$work/objects/backups/archive/default/ledger/history" -name timeline.json)" ]
 }

@@ -26,11 +26,11 @@ kill_operators() {
     done
 }
 kill_operators &
-operator_killer=$!
+operator_killer_pid=$!
 step_under_load plain-clients "scaling up to five while operators are killed" scale example 5
 step_under_load plain-clients "scaling down to three while operators are killed" scale example 3
-kill "$operator_killer"
-operator_killer=
+kill "$operator_killer_pid"
+operator_killer_pid=
 
 drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
 step_under_load plain-clients "draining a node" drain
@@ -211,7 +211,7 @@ run_maintenance_tasks() {
 }
 step "the kubectl plugin runs maintenance tasks" run_maintenance_tasks
 # Two of three volumes are permanently lost, which needs manual recovery.
-lose_quorum() {
+recover_from_quorum_loss() {
     local survivor others id
     read -r survivor others <<<"$(members full)"
     id=$(field msc full '{.status.clusterID}')
@@ -225,7 +225,7 @@ lose_quorum() {
     eventually "three members serve again" has_converged full 3
     output_is one value full small
 }
-step "recovery from quorum loss" lose_quorum
+step "recovery from quorum loss" recover_from_quorum_loss
 kubectl delete msc full --timeout="${timeout_seconds}s" >/dev/null
 
 # --- a node pool upgrade with local volumes

@@ -13,7 +13,7 @@ guide_commands() {
     awk -v text="$1" '/^```/ { if (found) { printf "%s", block; exit } block = ""; next }
         { block = block $0 "\n"; found = found || index($0, text) }' "$root/docs/live-migration.md"
 }
-ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5s; }
+pod_is_ready() { kubectl -n kube-system wait --for=condition=Ready "pod/$1" --timeout=5s; }
 
 create_kubeadm_etcd() {
     local node pki
@@ -63,13 +63,13 @@ start_mirror() {
     members=node-1=https://$(address 1):12380
     write_manifest 1 new "$members"
     for node in 2 3; do
-        eventually "member $((node - 1)) is ready" ready "metastore-node-$((node - 1))"
+        eventually "member $((node - 1)) is ready" pod_is_ready "metastore-node-$((node - 1))"
         # As with etcd, adding a member fails until the previous one has been connected for a few seconds.
         eventually "member $node is added" ctl member add "node-$node" --peer-urls="https://$(address "$node"):12380"
         members+=,node-$node=https://$(address "$node"):12380
         write_manifest "$node" existing "$members"
     done
-    eventually "member 3 is ready" ready metastore-node-3
+    eventually "member 3 is ready" pod_is_ready metastore-node-3
 }
 step "three static Pods mirror etcd" start_mirror
 
@@ -78,7 +78,7 @@ move_client_address() {
     for node in 1 2 3; do
         on_node "$node" env HOME="$CLUSTER_DIR/node-$node" bash -euc "$(guide_commands 127.0.0.1:2379,)"
         eventually "etcd releases the address" is_listening "$node" metastore
-        eventually "etcd of node $node is back" ready "etcd-node-$node"
+        eventually "etcd of node $node is back" pod_is_ready "etcd-node-$node"
     done
     wait_for_all_members
 }

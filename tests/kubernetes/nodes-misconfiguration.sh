@@ -58,7 +58,7 @@ kill_operators() {
         done
 }
 kill_operators &
-operator_killer=$!
+operator_killer_pid=$!
 
 # expect_rollback BAD GOOD: the bad spec is rolled back without losing a volume. Then the user corrects it.
 expect_rollback() {
@@ -138,7 +138,7 @@ delete_namespace() {
     kubectl delete namespace team --timeout="$((60 * ${TIMEOUT_FACTOR:-1}))s"
 }
 step "a namespace with a cluster and its backups is deleted within a minute" delete_namespace
-pkill -P "$operator_killer" || true
-operator_killer=
+pkill -P "$operator_killer_pid" || true
+operator_killer_pid=
 say "the operator was killed $(wc -l <"$work/kills") times"
 kubectl delete msbs nightly >/dev/null

@@ -78,7 +78,7 @@ step "two namespaces have a cluster of the same name" create_monitored_clusters
 # Shorten the lookback delta, because the series of a removed scrape job stay visible for that long.
 "$monitoring/bin/prometheus" --query.lookback-delta=20s --config.file="$work/prometheus.json" --storage.tsdb.path="$work/tsdb" \
     --web.listen-address="$prometheus_address" --web.enable-lifecycle >"$work/prometheus.log" 2>&1 &
-prometheus=$!
+prometheus_pid=$!
 
 dashboards() {
     eventually "the members are scraped" has_data "sum(up{job=\"$job\"}) == 3"
@@ -127,6 +127,6 @@ hibernate() {
     timeout_seconds=$((timeout_seconds + 600)) eventually "there is no alert" no_alerts
 }
 step "a hibernated cluster raises no alert" hibernate
-kill "$prometheus"
-prometheus=
+kill "$prometheus_pid"
+prometheus_pid=
 kubectl delete msc etcd --timeout="${timeout_seconds}s" >/dev/null

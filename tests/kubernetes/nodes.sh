@@ -44,7 +44,7 @@ unshare --mount --net --uts true 2>/dev/null || die "cannot run here: not permit
 
 finish() {
     local status=$?
-    for process in ${operator_killer:-} ${object_store:-} ${prometheus:-} ${cert_manager:-}; do kill "$process" 2>/dev/null || true; done
+    for process in ${operator_killer_pid:-} ${object_store_pid:-} ${prometheus_pid:-} ${cert_manager_pid:-}; do kill "$process" 2>/dev/null || true; done
     if [ "$status" != 0 ]; then
         say "failed; current state:"
         kubectl get pods,msc,msb,mst,pvc -A -o wide >&2 || true
@@ -197,10 +197,10 @@ certificate_serial() {
 # A local S3 server with the bucket `backups`.
 s3_address=${NODE_NET:-10.97.0}.1:17070
 start_object_store() {
-    [ -z "${object_store:-}" ] || return 0
+    [ -z "${object_store_pid:-}" ] || return 0
     mkdir -p "$work/objects/backups"
     ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" posix "$work/objects" >>"$work/s3.log" 2>&1 &
-    object_store=$!
+    object_store_pid=$!
 }
 
 # --- host setup
@@ -251,8 +251,8 @@ step "the namespace is restricted" restrict_namespace default
 step "three members serve" create_first_cluster
 kubectl get metastoreclusters >&2
 output_is 3/3 field msc example '{.status.ready}' || die "fewer than three members are ready"
-spread=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
-[ "$spread" = 3 ] || die "the members are on $spread nodes instead of three"
+node_count=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.items[*].spec.nodeName}' | tr ' ' '\n' | sort -u | wc -l)
+[ "$node_count" = 3 ] || die "the members are on $node_count nodes instead of three"
 step "a key is put and read" in_shell example metastorectl put greeting hello
 output_is hello value example greeting || die "cannot read back the key that was just written"
 step "helm test" helm test metastore-operator --namespace metastore-system

@@ -102,14 +102,14 @@ undo_deletions() {
     # The namespace controller deletes the other objects once the Pods are gone. Start the undo during that deletion.
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
-    "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/middle"
-    grep -q 'the deletion is still in progress' "$work/middle"
+    "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/undo-output"
+    grep -q 'the deletion is still in progress' "$work/undo-output"
     check_restored "in the middle of the deletion"
 
     # Pods take time to terminate, and the namespace controller deletes no other object until the Pods are gone.
     kubectl delete namespace shop --wait=false
-    is_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
-    eventually "the Pods are being deleted" is_terminating
+    pods_are_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
+    eventually "the Pods are being deleted" pods_are_terminating
     "$history" undo namespace/shop "$from" --yes --recheck-after=10s
     check_restored "while the Pods terminate"
 

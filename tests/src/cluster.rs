@@ -59,7 +59,7 @@ impl ClusterOptions {
     }
 
     /// Returns the builder for a member, and its relay.
-    fn member(&self, index: usize) -> (MemberBuilder, Option<Relay>) {
+    fn member_builder(&self, index: usize) -> (MemberBuilder, Option<Relay>) {
         let mut builder = MemberBuilder::new(self.binary)
             .name(&format!("m{index}"))
             .executable(self.executable.clone());
@@ -93,7 +93,7 @@ impl Cluster {
     /// Like [`start`](Self::start), with custom options.
     pub async fn start_with_options(options: ClusterOptions, size: usize) -> Self {
         let (builders, relays): (Vec<_>, Vec<_>) =
-            (0..size).map(|index| options.member(index)).unzip();
+            (0..size).map(|index| options.member_builder(index)).unzip();
         let peers: Vec<_> = builders
             .iter()
             .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
@@ -164,7 +164,7 @@ impl Cluster {
     /// Like [`add_member`](Self::add_member), without waiting until the member is ready.
     pub async fn spawn_member(&mut self, learner: bool) -> (usize, u64) {
         let index = self.members.len();
-        let (builder, relay) = self.options.member(index);
+        let (builder, relay) = self.options.member_builder(index);
         let name = builder.member_name().to_owned();
         self.relays.extend(relay);
         let client = self.members[self.leader().await].client();

@@ -135,23 +135,26 @@ impl History {
 
     /// Maps the value of each applied write to its event.
     fn applied_writes(&self) -> Result<HashMap<Value, &Change>, String> {
-        let mut written = HashMap::new();
+        let mut key_by_value = HashMap::new();
         for operation in &self.operations {
             if let Action::Put { value, .. } | Action::CompareAndSwap { value, .. } =
                 operation.action
             {
-                written.insert(value, &operation.key);
+                key_by_value.insert(value, &operation.key);
             }
         }
         let mut applied = HashMap::new();
-        let mut last = 0;
+        let mut last_revision = 0;
         for change in &self.events {
-            if change.revision < last {
-                return Err(format!("revision {} follows {last} in the events", change.revision));
+            if change.revision < last_revision {
+                return Err(format!(
+                    "revision {} follows {last_revision} in the events",
+                    change.revision
+                ));
             }
-            last = change.revision;
+            last_revision = change.revision;
             let Some(value) = change.value else { continue };
-            if written.get(&value) != Some(&&change.key) {
+            if key_by_value.get(&value) != Some(&&change.key) {
                 return Err(format!("no client wrote {change:?}"));
             }
             if let Some(other) = applied.insert(value, change) {
@@ -220,11 +223,11 @@ impl History {
                     highest = Some(done);
                 }
             }
-            if let Some((before, highest, _)) = highest
+            if let Some((earlier_op, highest, _)) = highest
                 && (revision < highest || (is_write && revision == highest))
             {
                 return Err(format!(
-                    "{operation:?} is stale: it started after {before:?} had completed"
+                    "{operation:?} is stale: it started after {earlier_op:?} had completed"
                 ));
             }
         }
@@ -248,9 +251,9 @@ impl History {
             };
             let changes = keys.get(operation.key.as_str()).map_or(&[][..], Vec::as_slice);
             let index = changes.partition_point(|change| change.revision <= revision);
-            let state = index.checked_sub(1).map(|index| changes[index]);
+            let last_change = index.checked_sub(1).map(|index| changes[index]);
             let expected_state =
-                state.and_then(|change| change.value.map(|v| (v, change.revision)));
+                last_change.and_then(|change| change.value.map(|v| (v, change.revision)));
             if observed != expected_state {
                 return Err(format!("{operation:?} should have seen {expected_state:?}"));
             }
@@ -261,11 +264,14 @@ impl History {
     fn check_linearizable(&self, applied: &HashMap<Value, &Change>) -> Result<(), String> {
         let mut keys: BTreeMap<&str, Vec<Operation<KeyModel>>> = BTreeMap::new();
         let changes = self.changes_by_key();
-        let acknowledged = self.operations.iter().filter_map(|operation| match operation.action {
-            Action::Delete { response: Some((true, revision)) } => Some((&operation.key, revision)),
-            _ => None,
-        });
-        let mut matched_deletes: HashSet<_> = acknowledged.collect();
+        let acknowledged_deletes =
+            self.operations.iter().filter_map(|operation| match operation.action {
+                Action::Delete { response: Some((true, revision)) } => {
+                    Some((&operation.key, revision))
+                }
+                _ => None,
+            });
+        let mut matched_deletes: HashSet<_> = acknowledged_deletes.collect();
         let mut by_call: Vec<_> = self.operations.iter().collect();
         by_call.sort_by_key(|operation| operation.call);
         for operation in by_call {
@@ -348,22 +354,22 @@ impl History {
     fn check_watch(&self, watch: &WatchRecord) -> Result<(), String> {
         // The expected events, each with its previous value.
         let mut state: HashMap<&str, Value> = HashMap::new();
-        let mut pending = Vec::new();
+        let mut expected_events = Vec::new();
         for change in &self.events {
-            let before = match change.value {
+            let previous_value = match change.value {
                 Some(value) => state.insert(&change.key, value),
                 None => state.remove(change.key.as_str()),
             };
             if change.key.starts_with(&watch.prefix) && change.revision >= watch.start_revision {
-                pending.push((change, before));
+                expected_events.push((change, previous_value));
             }
         }
-        let mut pending = pending.into_iter().peekable();
-        let mut last = 0;
+        let mut expected_events = expected_events.into_iter().peekable();
+        let mut last_revision = 0;
         for response in &watch.responses {
             if response.changes.is_empty() {
                 // Bookmarkable: a progress notification means that all events up to its revision were sent.
-                if let Some((missing, _)) = pending.peek()
+                if let Some((missing, _)) = expected_events.peek()
                     && missing.revision <= response.revision
                 {
                     return Err(format!(
@@ -371,17 +377,17 @@ impl History {
                         response.revision
                     ));
                 }
-                last = last.max(response.revision);
+                last_revision = last_revision.max(response.revision);
                 continue;
             }
             for received in &response.changes {
                 if !received.key.starts_with(&watch.prefix) {
                     return Err(format!("not filtered: {received:?} is outside the watched range"));
                 }
-                if received.revision < last {
-                    return Err(format!("not ordered: {received:?} after {last}"));
+                if received.revision < last_revision {
+                    return Err(format!("not ordered: {received:?} after {last_revision}"));
                 }
-                let Some((change, before)) = pending.next() else {
+                let Some((change, previous_value)) = expected_events.next() else {
                     return Err(format!(
                         "not unique: {received:?} comes after the last expected event"
                     ));
@@ -390,29 +396,33 @@ impl History {
                     != (change.revision, &change.key, change.value)
                 {
                     let name = match received.revision.cmp(&change.revision) {
-                        _ if last == 0 => "not resumable",
+                        _ if last_revision == 0 => "not resumable",
                         std::cmp::Ordering::Greater => "not reliable",
                         _ => "not unique",
                     };
                     return Err(format!("{name}: {received:?} instead of {change:?}"));
                 }
-                if watch.with_prev_kv && received.previous != before {
-                    return Err(format!("wrong prev_kv: {received:?}, expected {before:?}"));
+                if watch.with_prev_kv && received.previous != previous_value {
+                    return Err(format!(
+                        "wrong prev_kv: {received:?}, expected {previous_value:?}"
+                    ));
                 }
-                if received.value.is_some() && received.created != before.is_none() {
-                    return Err(format!("wrong IsCreate: {received:?}, previous value {before:?}"));
+                if received.value.is_some() && received.created != previous_value.is_none() {
+                    return Err(format!(
+                        "wrong IsCreate: {received:?}, previous value {previous_value:?}"
+                    ));
                 }
-                last = received.revision;
+                last_revision = received.revision;
             }
             // Atomic: the next expected change must belong to a later revision.
-            if let Some((missing, _)) = pending.peek()
-                && missing.revision == last
+            if let Some((missing, _)) = expected_events.peek()
+                && missing.revision == last_revision
             {
                 return Err(format!("not atomic: {missing:?} is missing from its response"));
             }
-            if response.revision < last {
+            if response.revision < last_revision {
                 return Err(format!(
-                    "header revision {} < event revision {last}",
+                    "header revision {} < event revision {last_revision}",
                     response.revision
                 ));
             }
@@ -447,24 +457,27 @@ impl Model for KeyModel {
         (None, 0)
     }
 
-    fn step(&(state, changes): &Self::State, (action, position): &Self::Op) -> (bool, Self::State) {
-        let current = state.map_or(0, |(_, revision)| revision);
+    fn step(
+        &(state, change_count): &Self::State,
+        (action, position): &Self::Op,
+    ) -> (bool, Self::State) {
+        let mod_revision = state.map_or(0, |(_, revision)| revision);
         let (is_legal, next) = match *action {
             Action::Put { value, revision: Some(revision) } => {
-                (revision > current, Some((value, revision)))
+                (revision > mod_revision, Some((value, revision)))
             }
             Action::CompareAndSwap { expected, value, response: Some((true, revision)) } => {
-                (expected == current && revision > current, Some((value, revision)))
+                (expected == mod_revision && revision > mod_revision, Some((value, revision)))
             }
             Action::CompareAndSwap { expected, response: Some((false, _)), .. } => {
-                (expected != current, state)
+                (expected != mod_revision, state)
             }
             Action::Delete { response: Some((deleted, _)) } => (deleted == state.is_some(), None),
             Action::Get { observed, .. } => (observed == state, state),
             _ => unreachable!("indeterminate writes are dropped, or matched with their event"),
         };
-        let is_in_order = position.is_none_or(|position| position == changes);
-        (is_legal && is_in_order, (next, changes + usize::from(position.is_some())))
+        let is_in_order = position.is_none_or(|position| position == change_count);
+        (is_legal && is_in_order, (next, change_count + usize::from(position.is_some())))
     }
 }
 
@@ -590,8 +603,9 @@ mod tests {
                 let changes = changes
                     .into_iter()
                     .map(|mut received: Change| {
-                        let known = events.iter().find(|event| event.revision == received.revision);
-                        received.previous = known.and_then(|event| event.previous);
+                        let event_at_revision =
+                            events.iter().find(|event| event.revision == received.revision);
+                        received.previous = event_at_revision.and_then(|event| event.previous);
                         received
                     })
                     .collect();

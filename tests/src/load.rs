@@ -121,8 +121,12 @@ impl Load {
     pub async fn wait_for_progress(&self, count: u64, reason: &str) {
         let before = self.acknowledged();
         eventually(reason, RECOVERY_TIMEOUT, || async {
-            let now = self.acknowledged();
-            if now >= before + count { Ok(()) } else { Err(format!("{} writes", now - before)) }
+            let acknowledged = self.acknowledged();
+            if acknowledged >= before + count {
+                Ok(())
+            } else {
+                Err(format!("{} writes", acknowledged - before))
+            }
         })
         .await;
     }
@@ -137,7 +141,7 @@ impl Load {
         }
         let client = Client::with_timeout(&self.shared.endpoints[0], CALL_TIMEOUT);
         let mut attempts = Vec::new();
-        let last = eventually("the last write is acknowledged", RECOVERY_TIMEOUT, || {
+        let final_revision = eventually("the last write is acknowledged", RECOVERY_TIMEOUT, || {
             let value = self.shared.next_value.fetch_add(1, Ordering::Relaxed);
             // Use a new key for each attempt, to distinguish a lost attempt from its retry.
             let key = format!("{PREFIX}~{value}");
@@ -151,11 +155,11 @@ impl Load {
         if let Some(last_attempt) = attempts.last_mut() {
             last_attempt.end = self.shared.now();
             if let Action::Put { revision, .. } = &mut last_attempt.action {
-                *revision = Some(last);
+                *revision = Some(final_revision);
             }
         }
         operations.extend(attempts);
-        self.shared.final_revision.store(last.unsigned_abs(), Ordering::Relaxed);
+        self.shared.final_revision.store(final_revision.unsigned_abs(), Ordering::Relaxed);
         let mut watches = Vec::new();
         for watcher in self.watchers {
             let records = tokio::time::timeout(crate::scaled_timeout(RECOVERY_TIMEOUT), watcher)
@@ -315,16 +319,16 @@ fn parse_value(value: &[u8]) -> Value {
 /// Watches one member up to the final revision, resuming whenever the stream breaks.
 async fn run_watcher(shared: Arc<Shared>, index: usize) -> Vec<WatchRecord> {
     let mut records: Vec<WatchRecord> = Vec::new();
-    let mut next = 1;
+    let mut next_revision = 1;
     loop {
-        let record = record_watch(&shared, &shared.watch_endpoints[index], next).await;
-        let complete = record.is_ok();
+        let record = record_watch(&shared, &shared.watch_endpoints[index], next_revision).await;
+        let is_complete = record.is_ok();
         let record = record.unwrap_or_else(|record| record);
         if let Some(last) = record.responses.iter().flat_map(|batch| &batch.changes).next_back() {
-            next = last.revision + 1;
+            next_revision = last.revision + 1;
         }
         records.push(record);
-        if complete {
+        if is_complete {
             return records;
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -384,10 +388,10 @@ async fn record_watch(
         }
         let changes: Vec<_> = response.events.iter().map(to_change).collect();
         // A progress notification means that all events up to its revision have been delivered.
-        let header = revision(response.header);
-        let delivered = changes.last().map_or(header, |change| change.revision);
-        record.responses.push(WatchBatch { revision: header, changes });
-        if delivered.unsigned_abs() >= shared.final_revision.load(Ordering::Relaxed) {
+        let header_revision = revision(response.header);
+        let delivered_revision = changes.last().map_or(header_revision, |change| change.revision);
+        record.responses.push(WatchBatch { revision: header_revision, changes });
+        if delivered_revision.unsigned_abs() >= shared.final_revision.load(Ordering::Relaxed) {
             return Ok(record);
         }
     }

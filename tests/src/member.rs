@@ -247,7 +247,7 @@ impl MemberBuilder {
     pub fn command_line(&self) -> Vec<String> {
         let client = format!("{}://{}", self.client_scheme, self.client_address());
         let peer = self.peer_url();
-        let initial = if self.initial_cluster.is_empty() {
+        let initial_cluster = if self.initial_cluster.is_empty() {
             format!("{}={peer}", self.name)
         } else {
             let members: Vec<_> =
@@ -261,7 +261,7 @@ impl MemberBuilder {
             format!("--advertise-client-urls={client}"),
             format!("--listen-peer-urls={}://{}", self.peer_scheme, self.peer_address()),
             format!("--initial-advertise-peer-urls={peer}"),
-            format!("--initial-cluster={initial}"),
+            format!("--initial-cluster={initial_cluster}"),
             "--initial-cluster-token=metastore-tests".into(),
             format!("--initial-cluster-state={}", if self.is_joining { "existing" } else { "new" }),
         ];
@@ -294,7 +294,7 @@ impl MemberBuilder {
             builder: self,
             child: None,
             start_count: 0,
-            is_new: false,
+            has_new_data_dir: false,
             expected_to_fail: false,
         };
         member.launch();
@@ -325,7 +325,7 @@ pub struct Member {
     child: Option<Child>,
     start_count: usize,
     /// Whether the data directory did not exist yet at the most recent start.
-    is_new: bool,
+    has_new_data_dir: bool,
     expected_to_fail: bool,
 }
 
@@ -385,7 +385,7 @@ impl Member {
     fn launch(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.builder.name);
         self.start_count += 1;
-        self.is_new = !self.builder.data_dir.exists();
+        self.has_new_data_dir = !self.builder.data_dir.exists();
         let log = std::fs::File::create(self.log_path()).expect("the test directory is writable");
         let child = self
             .builder
@@ -407,7 +407,7 @@ impl Member {
     /// storage versions are set.
     pub async fn ready(&mut self) {
         self.wait_for_ready_log().await;
-        if self.is_new && self.builder.bootstraps_standalone() {
+        if self.has_new_data_dir && self.builder.bootstraps_standalone() {
             self.wait_for_versions().await;
         }
     }

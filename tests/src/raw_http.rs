@@ -87,7 +87,7 @@ impl HttpRequest {
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
             .collect();
-        HttpStream { status, headers, reader, pending: Vec::new() }
+        HttpStream { status, headers, reader, line_buffer: Vec::new() }
     }
 
     /// Sends the request and reads the whole response.
@@ -155,7 +155,7 @@ pub struct HttpStream {
     pub headers: Vec<(String, String)>,
     /// The connection, positioned after the headers.
     pub reader: BufReader<TcpStream>,
-    pending: Vec<u8>,
+    line_buffer: Vec<u8>,
 }
 
 impl HttpStream {
@@ -186,18 +186,18 @@ impl HttpStream {
     /// On timeout.
     pub async fn line(&mut self) -> Option<String> {
         loop {
-            if let Some(end) = self.pending.iter().position(|byte| *byte == b'\n') {
-                let line: Vec<u8> = self.pending.drain(..=end).collect();
+            if let Some(end) = self.line_buffer.iter().position(|byte| *byte == b'\n') {
+                let line: Vec<u8> = self.line_buffer.drain(..=end).collect();
                 return Some(String::from_utf8_lossy(&line[..end]).into_owned());
             }
             let chunk = tokio::time::timeout(crate::scaled_timeout(RESPONSE_TIMEOUT), self.chunk())
                 .await
                 .expect("timed out reading a line");
             match chunk {
-                Some(chunk) => self.pending.extend(chunk),
-                None if self.pending.is_empty() => return None,
+                Some(chunk) => self.line_buffer.extend(chunk),
+                None if self.line_buffer.is_empty() => return None,
                 None => {
-                    let line = std::mem::take(&mut self.pending);
+                    let line = std::mem::take(&mut self.line_buffer);
                     return Some(String::from_utf8_lossy(&line).into_owned());
                 }
             }
@@ -210,7 +210,7 @@ impl HttpStream {
         if no_body || length == Some(0) {
             return body;
         }
-        let reading = async {
+        let read_to_end = async {
             while let Some(chunk) = self.chunk().await {
                 body.extend(chunk);
                 if length.is_some_and(|length| body.len() >= length) {
@@ -218,7 +218,7 @@ impl HttpStream {
                 }
             }
         };
-        tokio::time::timeout(crate::scaled_timeout(RESPONSE_TIMEOUT), reading)
+        tokio::time::timeout(crate::scaled_timeout(RESPONSE_TIMEOUT), read_to_end)
             .await
             .expect("timed out reading the body");
         body

@@ -202,8 +202,9 @@ async fn forward(
             busy_until = match bytes_per_second {
                 None => now,
                 Some(rate) => {
-                    let time = Duration::from_secs_f64(chunk.len() as f64 / f64::from(rate));
-                    busy_until.max(now - TIMER_SLACK) + time
+                    let transmission_time =
+                        Duration::from_secs_f64(chunk.len() as f64 / f64::from(rate));
+                    busy_until.max(now - TIMER_SLACK) + transmission_time
                 }
             };
             sleep_until(busy_until).await;

@@ -39,7 +39,7 @@ use pb::request_op::Request;
 #[derive(Clone, Copy, Debug)]
 pub struct Symbols {
     /// Revision at which the script began: `@`.
-    pub base: i64,
+    pub start_revision: i64,
     /// ID of the responding member: `self`.
     pub member: u64,
 }
@@ -147,7 +147,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Consumes the next word if it is `expected`.
-    fn take(&mut self, expected: &str) -> bool {
+    fn consume_if(&mut self, expected: &str) -> bool {
         let matches = self.peek() == Some(expected);
         self.next += usize::from(matches);
         matches
@@ -155,7 +155,7 @@ impl<'a> Parser<'a> {
 
     fn expect(&mut self, expected: &str) {
         assert!(
-            self.take(expected),
+            self.consume_if(expected),
             "`{}`: expected `{expected}`, not {:?}",
             self.text,
             self.peek()
@@ -179,7 +179,8 @@ impl<'a> Parser<'a> {
     fn number(&self, word: &str) -> i64 {
         if let Some(offset) = word.strip_prefix('@') {
             let offset = offset.strip_prefix('+').unwrap_or(offset);
-            return self.symbols.base + if offset.is_empty() { 0 } else { self.number(offset) };
+            return self.symbols.start_revision
+                + if offset.is_empty() { 0 } else { self.number(offset) };
         }
         word.parse().unwrap_or_else(|_| panic!("`{}`: `{word}` is not a number", self.text))
     }
@@ -206,7 +207,10 @@ impl<'a> Parser<'a> {
             "txn" => Step::Txn(self.txn()),
             "compact" => {
                 let revision = self.next_number();
-                Step::Compact(pb::CompactionRequest { revision, physical: self.take("physical") })
+                Step::Compact(pb::CompactionRequest {
+                    revision,
+                    physical: self.consume_if("physical"),
+                })
             }
             "grant" => Step::Grant(pb::LeaseGrantRequest {
                 id: self.next_number(),
@@ -215,7 +219,7 @@ impl<'a> Parser<'a> {
             "revoke" => Step::Revoke(pb::LeaseRevokeRequest { id: self.next_number() }),
             "ttl" => {
                 let id = self.next_number();
-                Step::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.take("keys") })
+                Step::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.consume_if("keys") })
             }
             "leases" => Step::Leases,
             "keepalive" => Step::KeepAlive(pb::LeaseKeepAliveRequest { id: self.next_number() }),
@@ -226,9 +230,9 @@ impl<'a> Parser<'a> {
             "progress" => Step::Progress { stream: self.word().to_owned() },
             "close" => Step::Close { stream: self.word().to_owned() },
             "settle" => Step::Settle,
-            "members" => {
-                Step::Members(pb::MemberListRequest { linearizable: !self.take("serializable") })
-            }
+            "members" => Step::Members(pb::MemberListRequest {
+                linearizable: !self.consume_if("serializable"),
+            }),
             "add" => self.member_add(),
             "remove" => Step::MemberRemove(pb::MemberRemoveRequest { id: self.next_member() }),
             "promote" => Step::MemberPromote(pb::MemberPromoteRequest { id: self.next_member() }),
@@ -313,22 +317,22 @@ impl<'a> Parser<'a> {
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
         let (key, range_end) = range(self.word());
-        pb::DeleteRangeRequest { key, range_end, prev_kv: self.take("prev") }
+        pb::DeleteRangeRequest { key, range_end, prev_kv: self.consume_if("prev") }
     }
 
     fn txn(&mut self) -> pb::TxnRequest {
         let mut request = pb::TxnRequest::default();
-        if self.take("if") {
+        if self.consume_if("if") {
             self.expect("(");
-            while !self.take(")") {
+            while !self.consume_if(")") {
                 request.compare.push(self.compare());
-                self.take(",");
+                self.consume_if(",");
             }
         }
-        if self.take("then") {
+        if self.consume_if("then") {
             request.success = self.operations();
         }
-        if self.take("else") {
+        if self.consume_if("else") {
             request.failure = self.operations();
         }
         request
@@ -337,7 +341,7 @@ impl<'a> Parser<'a> {
     fn operations(&mut self) -> Vec<pb::RequestOp> {
         let mut operations = Vec::new();
         self.expect("(");
-        while !self.take(")") {
+        while !self.consume_if(")") {
             let request = match self.word() {
                 "get" => Some(Request::RequestRange(self.range())),
                 "put" => Some(Request::RequestPut(self.put())),
@@ -347,7 +351,7 @@ impl<'a> Parser<'a> {
                 other => self.panic_on_unknown_word(other),
             };
             operations.push(pb::RequestOp { request });
-            self.take(";");
+            self.consume_if(";");
         }
         operations
     }
@@ -433,7 +437,7 @@ impl<'a> Parser<'a> {
 
     fn member_add(&mut self) -> Step {
         let peer_ur_ls = self.urls();
-        Step::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: self.take("learner") })
+        Step::MemberAdd(pb::MemberAddRequest { peer_ur_ls, is_learner: self.consume_if("learner") })
     }
 }
 
@@ -495,7 +499,7 @@ fn decode_hex(text: &str) -> Bytes {
 mod tests {
     use super::*;
 
-    const SYMBOLS: Symbols = Symbols { base: 10, member: 7 };
+    const SYMBOLS: Symbols = Symbols { start_revision: 10, member: 7 };
 
     #[test]
     fn a_nested_transaction_is_one_step() {

@@ -16,14 +16,14 @@ const LEASES: &[i64] = &[101, 102, 103];
 
 /// Generates a script with `steps` steps.
 pub fn random_script(random: &mut StdRng, steps: usize) -> String {
-    let mut generator = Generator { random, watches: 0 };
+    let mut generator = Generator { random, watch_count: 0 };
     let steps: Vec<_> = (0..steps).map(|_| generator.step()).collect();
     steps.join("; ")
 }
 
 struct Generator<'a> {
     random: &'a mut StdRng,
-    watches: usize,
+    watch_count: usize,
 }
 
 impl Generator<'_> {
@@ -160,22 +160,22 @@ impl Generator<'_> {
 
     fn compare(&mut self) -> String {
         let key = self.range();
-        let result = self.pick(&["=", "!=", "<", ">"]);
+        let operator = self.pick(&["=", "!=", "<", ">"]);
         match self.random.random_range(0..5) {
-            0 => format!("val {key} {result} {}", self.pick(VALUES)),
-            1 => format!("ver {key} {result} {}", self.random.random_range(0..3)),
-            2 => format!("create {key} {result} {}", self.revision()),
-            3 => format!("mod {key} {result} {}", self.revision()),
-            _ => format!("lease {key} {result} {}", self.lease()),
+            0 => format!("val {key} {operator} {}", self.pick(VALUES)),
+            1 => format!("ver {key} {operator} {}", self.random.random_range(0..3)),
+            2 => format!("create {key} {operator} {}", self.revision()),
+            3 => format!("mod {key} {operator} {}", self.revision()),
+            _ => format!("lease {key} {operator} {}", self.lease()),
         }
     }
 
     fn watch(&mut self) -> String {
-        if self.watches > 0 && self.chance(20) {
-            return format!("cancel w{} 0", self.random.random_range(0..self.watches));
+        if self.watch_count > 0 && self.chance(20) {
+            return format!("cancel w{} 0", self.random.random_range(0..self.watch_count));
         }
-        let name = format!("w{}", self.watches);
-        self.watches += 1;
+        let name = format!("w{}", self.watch_count);
+        self.watch_count += 1;
         let mut text = format!("watch {name} {}", self.range());
         if self.chance(50) {
             let _ = write!(text, " start={}", self.revision());
@@ -203,7 +203,7 @@ mod tests {
         for seed in 0..200 {
             let script = random_script(&mut StdRng::seed_from_u64(seed), 50);
             for step in split(&script) {
-                parse(step, Symbols { base: 5, member: 1 });
+                parse(step, Symbols { start_revision: 5, member: 1 });
             }
         }
     }

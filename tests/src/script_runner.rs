@@ -74,37 +74,41 @@ impl std::fmt::Display for Difference {
 ///
 /// Returns the first [`Difference`]. The histories may have diverged, so do not reuse the stores.
 pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Difference>> {
-    let bases = join_all(stores.iter_mut().map(Store::reset)).await;
-    let base = bases[0].clone();
+    let start_revisions = join_all(stores.iter_mut().map(Store::reset)).await;
+    let start_revision = start_revisions[0].clone();
     check(
         stores,
         "(reset)",
         "(reset)",
-        &bases.iter().map(|base| format!("{base:?}")).collect::<Vec<_>>(),
+        &start_revisions
+            .iter()
+            .map(|start_revision| format!("{start_revision:?}"))
+            .collect::<Vec<_>>(),
     )?;
-    let base = base.expect("the first store can be reset");
+    let start_revision = start_revision.expect("the first store can be reset");
 
-    let mut executed = String::new();
+    let mut executed_steps = String::new();
     for text in split(script) {
-        let _ = write!(executed, "{}{text}", if executed.is_empty() { "" } else { "; " });
+        let _ =
+            write!(executed_steps, "{}{text}", if executed_steps.is_empty() { "" } else { "; " });
         if depends_on_watch_progress(text) {
-            compare_watches(stores, &executed).await?;
+            compare_watches(stores, &executed_steps).await?;
         }
         let responses = join_all(stores.iter_mut().map(|store| async move {
-            let step = parse(text, Symbols { base, member: store.member });
+            let step = parse(text, Symbols { start_revision, member: store.member });
             tokio::time::timeout(scaled_timeout(RESPONSE_TIMEOUT), store.execute(step))
                 .await
                 .unwrap_or_else(|_| "NO RESPONSE".into())
         }))
         .await;
-        check(stores, &executed, text, &responses)?;
+        check(stores, &executed_steps, text, &responses)?;
     }
-    compare_watches(stores, &executed).await?;
+    compare_watches(stores, &executed_steps).await?;
     let hashes = join_all(
         stores.iter_mut().map(|store| store.execute(Step::HashKv(pb::HashKvRequest::default()))),
     )
     .await;
-    check(stores, &executed, "(final hashkv 0)", &hashes)
+    check(stores, &executed_steps, "(final hashkv 0)", &hashes)
 }
 
 /// Returns whether a step's response depends on the watchers' progress. etcd syncs lagging watchers every 100 ms, so a
@@ -177,9 +181,9 @@ impl Store {
         self.streams.clear();
         let mut client = self.client.clone();
         let to_message = |status: Status| status.to_string();
-        let all = pb::AlarmRequest::default();
-        let raised = client.maintenance.alarm(all).await.map_err(to_message)?;
-        for alarm in raised.into_inner().alarms {
+        let list_request = pb::AlarmRequest::default();
+        let active_alarms = client.maintenance.alarm(list_request).await.map_err(to_message)?;
+        for alarm in active_alarms.into_inner().alarms {
             let request = pb::AlarmRequest {
                 action: pb::alarm_request::AlarmAction::Deactivate as i32,
                 member_id: alarm.member_id,
@@ -360,7 +364,7 @@ impl Store {
         let created_count = |log: &[pb::WatchResponse]| log.iter().filter(|r| r.created).count();
         let before = stream.count(created_count);
         stream.send(RequestUnion::CreateRequest(request));
-        if stream.wait(|log| created_count(log) > before, RESPONSE_TIMEOUT).await {
+        if stream.wait_until(|log| created_count(log) > before, RESPONSE_TIMEOUT).await {
             "responded".into()
         } else {
             "no response".into()
@@ -372,7 +376,7 @@ impl Store {
         let stream = &self.streams[stream];
         let before = stream.count(<[_]>::len);
         stream.send(request);
-        stream.wait(|log| log.len() > before, QUIET_PERIOD).await;
+        stream.wait_until(|log| log.len() > before, QUIET_PERIOD).await;
         // The response is compared later, as part of the stream.
         String::new()
     }
@@ -390,45 +394,46 @@ impl Store {
 #[derive(Debug)]
 struct WatchStream {
     requests: mpsc::UnboundedSender<pb::WatchRequest>,
-    received: Arc<Mutex<Received>>,
+    received: Arc<Mutex<ResponseLog>>,
     reader: tokio::task::JoinHandle<()>,
 }
 
 #[derive(Debug)]
-struct Received {
+struct ResponseLog {
     responses: Vec<pb::WatchResponse>,
-    end: Option<String>,
+    close_reason: Option<String>,
     last_activity: Instant,
 }
 
 impl WatchStream {
     fn open(mut client: Client) -> Self {
         let (requests, receiver) = mpsc::unbounded_channel();
-        let received = Arc::new(Mutex::new(Received {
+        let received = Arc::new(Mutex::new(ResponseLog {
             responses: Vec::new(),
-            end: None,
+            close_reason: None,
             last_activity: Instant::now(),
         }));
         let log = received.clone();
         let reader = tokio::spawn(async move {
-            let end = match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
-                Err(status) => describe_error(&status),
-                Ok(response) => {
-                    let mut responses = response.into_inner();
-                    loop {
-                        match responses.message().await {
-                            Ok(Some(response)) => {
-                                let mut log = log.lock();
-                                log.responses.push(response);
-                                log.last_activity = Instant::now();
+            let close_reason =
+                match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
+                    Err(status) => describe_error(&status),
+                    Ok(response) => {
+                        let mut responses = response.into_inner();
+                        loop {
+                            match responses.message().await {
+                                Ok(Some(response)) => {
+                                    let mut log = log.lock();
+                                    log.responses.push(response);
+                                    log.last_activity = Instant::now();
+                                }
+                                Ok(None) => break "ended".to_owned(),
+                                Err(status) => break describe_error(&status),
                             }
-                            Ok(None) => break "ended".to_owned(),
-                            Err(status) => break describe_error(&status),
                         }
                     }
-                }
-            };
-            log.lock().end = Some(end);
+                };
+            log.lock().close_reason = Some(close_reason);
         });
         Self { requests, received, reader }
     }
@@ -447,7 +452,11 @@ impl WatchStream {
         self.received.lock().last_activity.elapsed() > QUIET_PERIOD
     }
 
-    async fn wait(&self, ready: impl Fn(&[pb::WatchResponse]) -> bool, timeout: Duration) -> bool {
+    async fn wait_until(
+        &self,
+        ready: impl Fn(&[pb::WatchResponse]) -> bool,
+        timeout: Duration,
+    ) -> bool {
         let start = Instant::now();
         loop {
             {
@@ -455,7 +464,7 @@ impl WatchStream {
                 if ready(&received.responses) {
                     return true;
                 }
-                if received.end.is_some() || start.elapsed() > scaled_timeout(timeout) {
+                if received.close_reason.is_some() || start.elapsed() > scaled_timeout(timeout) {
                     return false;
                 }
             }
@@ -469,30 +478,33 @@ impl WatchStream {
         let received = self.received.lock();
         let mut watchers: BTreeMap<i64, (Vec<String>, i64, bool)> = BTreeMap::new();
         for response in &received.responses {
-            let (lines, last, in_fragments) = watchers.entry(response.watch_id).or_default();
+            let (lines, last_revision, follows_fragment) =
+                watchers.entry(response.watch_id).or_default();
             if response.created {
                 // Watch IDs can be reused.
-                *last = 0;
+                *last_revision = 0;
             }
             if response.created || response.canceled || response.events.is_empty() {
                 lines.push(describe_watch_control(response));
             }
             for (index, event) in response.events.iter().enumerate() {
                 let pair = event.kv.as_ref().map(decode).unwrap_or_default();
-                let first = index == 0 && !*in_fragments;
-                if pair.mod_revision < *last || (first && pair.mod_revision == *last) {
-                    lines.push(format!("VIOLATION: {} after {last}", pair.mod_revision));
+                let starts_batch = index == 0 && !*follows_fragment;
+                if pair.mod_revision < *last_revision
+                    || (starts_batch && pair.mod_revision == *last_revision)
+                {
+                    lines.push(format!("VIOLATION: {} after {last_revision}", pair.mod_revision));
                 }
-                if index == 0 && pair.mod_revision == *last {
-                    lines.push(format!("revision {last} continues in another fragment"));
+                if index == 0 && pair.mod_revision == *last_revision {
+                    lines.push(format!("revision {last_revision} continues in another fragment"));
                 }
-                *last = pair.mod_revision;
+                *last_revision = pair.mod_revision;
                 lines.push(describe_event(event, &pair));
             }
-            *in_fragments = response.fragment;
+            *follows_fragment = response.fragment;
             let revision = response.header.map_or(0, |header| header.revision);
-            if !response.events.is_empty() && revision < *last {
-                lines.push(format!("VIOLATION: header {revision} below event {last}"));
+            if !response.events.is_empty() && revision < *last_revision {
+                lines.push(format!("VIOLATION: header {revision} below event {last_revision}"));
             }
         }
         let mut text = String::new();
@@ -501,8 +513,8 @@ impl WatchStream {
                 let _ = write!(text, "\n    watch {id}: {line}");
             }
         }
-        if let Some(end) = &received.end {
-            let _ = write!(text, "\n    {end}");
+        if let Some(close_reason) = &received.close_reason {
+            let _ = write!(text, "\n    {close_reason}");
         }
         text
     }
@@ -551,10 +563,10 @@ fn describe_event(event: &mvccpb::Event, pair: &KeyValue) -> String {
 
 fn describe_result<T>(
     response: Result<tonic::Response<T>, Status>,
-    text: impl FnOnce(T) -> String,
+    describe: impl FnOnce(T) -> String,
 ) -> String {
     match response {
-        Ok(response) => text(response.into_inner()),
+        Ok(response) => describe(response.into_inner()),
         Err(status) => describe_error(&status),
     }
 }

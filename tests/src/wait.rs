@@ -25,8 +25,8 @@ pub fn scaled_timeout(duration: Duration) -> Duration {
 ///
 /// # Panics
 ///
-/// If `timeout` (scaled by [`scaled_timeout`]) expires. The message includes `reason` and the last failure.
-pub async fn eventually<T, F, Fut>(reason: &str, timeout: Duration, mut attempt: F) -> T
+/// If `timeout` (scaled by [`scaled_timeout`]) expires. The message includes `condition` and the last failure.
+pub async fn eventually<T, F, Fut>(condition: &str, timeout: Duration, mut attempt: F) -> T
 where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, String>>,
@@ -42,7 +42,7 @@ where
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    panic!("timed out after {timeout:?} waiting until {reason}: {last_error}");
+    panic!("timed out after {timeout:?} waiting until {condition}: {last_error}");
 }
 
 /// Runs a test with a timeout, scaled by [`scaled_timeout`]. On a timeout, this panics before dropping `test`,

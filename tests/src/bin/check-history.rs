@@ -181,24 +181,24 @@ fn print_phases(history: &History, phases: &[Phase]) {
     );
     println!("|---|---|---|---|---|---|---|---|");
     for (index, phase) in phases.iter().enumerate() {
-        let is_same = |other: &&Phase| other.name == phase.name;
-        if phases.iter().take(index).any(|other| is_same(&other)) {
+        let has_same_name = |other: &&Phase| other.name == phase.name;
+        if phases.iter().take(index).any(|other| has_same_name(&other)) {
             continue;
         }
-        let all: Vec<_> = phases.iter().filter(is_same).collect();
+        let runs: Vec<_> = phases.iter().filter(has_same_name).collect();
         let writes = |o: &&RecordedOp| is_write(o) && has_response(o);
         let reads = |o: &&RecordedOp| !is_write(o);
-        let is_within =
-            |o: &&RecordedOp| all.iter().any(|span| (span.begin..span.end).contains(&o.end));
+        let ends_in_phase =
+            |o: &&RecordedOp| runs.iter().any(|span| (span.begin..span.end).contains(&o.end));
         let operations = || history.operations.iter();
-        let count = operations().filter(writes).filter(is_within).count();
-        let (write_any, write_worst) = longest_gaps(|| operations().filter(writes), &all);
-        let (read_any, read_worst) = longest_gaps(|| operations().filter(reads), &all);
+        let count = operations().filter(writes).filter(ends_in_phase).count();
+        let (write_gap, client_write_gap) = longest_gaps(|| operations().filter(writes), &runs);
+        let (read_gap, client_read_gap) = longest_gaps(|| operations().filter(reads), &runs);
         println!(
-            "| {} | {} | {:.0} | {count} | {write_any:.2} s | {write_worst:.2} s | {read_any:.2} s | {read_worst:.2} s |",
+            "| {} | {} | {:.0} | {count} | {write_gap:.2} s | {client_write_gap:.2} s | {read_gap:.2} s | {client_read_gap:.2} s |",
             phase.name,
-            all.len(),
-            seconds(all.iter().map(|span| span.end - span.begin).sum()),
+            runs.len(),
+            seconds(runs.iter().map(|span| span.end - span.begin).sum()),
         );
     }
 }
@@ -209,7 +209,9 @@ fn longest_gaps<'a, I: Iterator<Item = &'a RecordedOp>>(
     phases: &[&Phase],
 ) -> (f64, f64) {
     let gaps = phases.iter().map(|phase| gaps(operations(), phase));
-    gaps.fold((0.0, 0.0), |(any, worst): (f64, f64), gap| (any.max(gap.0), worst.max(gap.1)))
+    gaps.fold((0.0, 0.0), |(overall, worst): (f64, f64), gap| {
+        (overall.max(gap.0), worst.max(gap.1))
+    })
 }
 
 #[allow(clippy::cast_precision_loss, reason = "printed with two decimals")]
@@ -230,13 +232,13 @@ fn gaps<'a>(operations: impl Iterator<Item = &'a RecordedOp>, phase: &Phase) -> 
         response_times.sort_unstable();
         response_times.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap_or(0)
     };
-    let all = longest(response_times.values().flatten().copied().collect());
+    let overall_gap = longest(response_times.values().flatten().copied().collect());
     let worst = response_times
         .into_iter()
         .filter(|(client, _)| *client != LAST_WRITER)
         .map(|(_, response_times)| longest(response_times))
         .max();
-    (seconds(all), seconds(worst.unwrap_or(all)))
+    (seconds(overall_gap), seconds(worst.unwrap_or(overall_gap)))
 }
 
 #[cfg(test)]

@@ -63,7 +63,7 @@ pub enum Anomaly {
     /// An append was applied twice.
     Duplicate,
     /// A list has an element that no transaction appended to it.
-    Garbage,
+    PhantomElement,
     /// A list has an element of a transaction that failed.
     AbortedRead,
     /// An acknowledged append is missing.
@@ -73,11 +73,11 @@ pub enum Anomaly {
     /// A read is not a prefix of the final list.
     IncompatibleOrder,
     /// A read misses an append with an earlier revision, or includes one with a later revision.
-    Dependency,
+    WrongSnapshot,
     /// A transaction was applied although its compare did not hold.
     LostUpdate,
     /// Transaction A is ordered before B, although B completed before A started.
-    RealTime,
+    RealTimeViolation,
 }
 
 type CheckResult<T = ()> = Result<T, (Anomaly, String)>;
@@ -141,7 +141,7 @@ impl History {
         }
         if !revisions.is_empty() {
             return Err((
-                Anomaly::Garbage,
+                Anomaly::PhantomElement,
                 format!("elements that no client appended: {revisions:?}"),
             ));
         }
@@ -149,14 +149,16 @@ impl History {
     }
 
     fn check_reads(&self, revision: i64, transaction: &Transaction) -> CheckResult {
-        let snapshot = revision - i64::from(transaction.has_writes());
+        let snapshot_revision = revision - i64::from(transaction.has_writes());
         let is_acknowledged = matches!(transaction.outcome, Outcome::Acknowledged(_));
         let mut own_appends = HashSet::new();
         for operation in &transaction.operations {
             let list = self.lists.get(&operation.list()).map_or(&[][..], Vec::as_slice);
             let fail = |anomaly| Err((anomaly, format!("{transaction:?}, final list {list:?}")));
             if let Some(guard) = transaction.guard
-                && list.iter().any(|(write_rev, _)| guard < *write_rev && *write_rev <= snapshot)
+                && list
+                    .iter()
+                    .any(|(write_rev, _)| guard < *write_rev && *write_rev <= snapshot_revision)
             {
                 return fail(Anomaly::LostUpdate);
             }
@@ -167,10 +169,10 @@ impl History {
                         return fail(Anomaly::IncompatibleOrder);
                     }
                     let visible = list.iter().filter(|(write_rev, element)| {
-                        *write_rev <= snapshot || own_appends.contains(element)
+                        *write_rev <= snapshot_revision || own_appends.contains(element)
                     });
                     if !visible.map(|(_, element)| element).eq(read) {
-                        return fail(Anomaly::Dependency);
+                        return fail(Anomaly::WrongSnapshot);
                     }
                 }
                 Operation::Read(..) => {}
@@ -188,7 +190,10 @@ fn check_order(ordered: &[Committed<'_>]) -> CheckResult {
             return Err((Anomaly::NotAtomic, format!("{previous:?} and {next:?}")));
         }
         if next.1.end < last_started.1.start {
-            return Err((Anomaly::RealTime, format!("{last_started:?} comes before {next:?}")));
+            return Err((
+                Anomaly::RealTimeViolation,
+                format!("{last_started:?} comes before {next:?}"),
+            ));
         }
         if next.1.start > last_started.1.start {
             last_started = next;
@@ -252,7 +257,10 @@ mod tests {
     #[test]
     fn rejects_wrong_final_lists() {
         assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 7)]), Some(Anomaly::Duplicate));
-        assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 8)]), Some(Anomaly::Garbage));
+        assert_eq!(
+            anomaly_with_final_list(&[(3, 4), (4, 7), (5, 8)]),
+            Some(Anomaly::PhantomElement)
+        );
         assert_eq!(anomaly_with_final_list(&[(3, 4), (4, 7), (5, 5)]), Some(Anomaly::AbortedRead));
         assert_eq!(anomaly_with_final_list(&[(3, 4)]), Some(Anomaly::Lost));
         assert_eq!(anomaly_with_final_list(&[(4, 7)]), Some(Anomaly::NotAtomic));
@@ -277,11 +285,11 @@ mod tests {
                 "{read:?}"
             );
         }
-        assert_eq!(anomaly_with_last_read(&[4], 4), Some(Anomaly::Dependency));
-        assert_eq!(anomaly_with_last_read(&[4, 7], 3), Some(Anomaly::Dependency));
+        assert_eq!(anomaly_with_last_read(&[4], 4), Some(Anomaly::WrongSnapshot));
+        assert_eq!(anomaly_with_last_read(&[4, 7], 3), Some(Anomaly::WrongSnapshot));
         let misses_own_append =
             anomaly_after(|history| history.transactions[0].operations[1] = Read(0, vec![]));
-        assert_eq!(misses_own_append, Some(Anomaly::Dependency));
+        assert_eq!(misses_own_append, Some(Anomaly::WrongSnapshot));
     }
 
     #[test]
@@ -293,9 +301,9 @@ mod tests {
     #[test]
     fn rejects_a_real_time_violation() {
         let stale_read = anomaly_with_last_read(&[4], 3);
-        assert_eq!(stale_read, Some(Anomaly::RealTime));
+        assert_eq!(stale_read, Some(Anomaly::RealTimeViolation));
         let applied_before_its_start =
             anomaly_after(|history| history.transactions[1].start = Duration::from_secs(100));
-        assert_eq!(applied_before_its_start, Some(Anomaly::RealTime));
+        assert_eq!(applied_before_its_start, Some(Anomaly::RealTimeViolation));
     }
 }

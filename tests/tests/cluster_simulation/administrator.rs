@@ -51,7 +51,7 @@ struct Administrator {
     /// The last observed member IDs.
     members: Vec<u64>,
     /// All requested changes, whatever their outcome.
-    requested: Vec<Change>,
+    requested_changes: Vec<Change>,
 }
 
 /// Makes random changes until all faults are healed. Then adds the final members.
@@ -62,9 +62,9 @@ pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, see
         random: StdRng::seed_from_u64(!seed),
         last_id: plan.initial_members,
         members: Vec::new(),
-        requested: Vec::new(),
+        requested_changes: Vec::new(),
     };
-    while !shared.changes.stop.load(Ordering::Relaxed) {
+    while !shared.membership.stop.load(Ordering::Relaxed) {
         let delay = administrator.random.random_range(1..=DELAY_MS_MAX);
         tokio::time::sleep(Duration::from_millis(delay)).await;
         if plan.has_faults && plan.changes_members {
@@ -74,7 +74,7 @@ pub(crate) async fn administrator(shared: Arc<Shared>, plan: SimulationPlan, see
     for _ in 0..plan.final_additions {
         administrator.scale_up().await;
     }
-    shared.changes.finished.store(true, Ordering::Relaxed);
+    shared.membership.finished.store(true, Ordering::Relaxed);
 }
 
 impl Administrator {
@@ -134,9 +134,9 @@ impl Administrator {
 
     /// Picks a member to call. During fault injection, this may be a process that never joined the cluster.
     fn endpoint(&mut self) -> Endpoint {
-        let is_healed = self.shared.changes.stop.load(Ordering::Relaxed);
-        let healthy = self.members.iter().filter(|_| is_healed);
-        match healthy.choose(&mut self.random) {
+        let is_healed = self.shared.membership.stop.load(Ordering::Relaxed);
+        let candidates = self.members.iter().filter(|_| is_healed);
+        match candidates.choose(&mut self.random) {
             Some(member) => self.shared.endpoints[*member as usize - 1].clone(),
             None => self.shared.random_endpoint(&mut self.random),
         }
@@ -165,13 +165,13 @@ impl Administrator {
         };
         // Start the new member whatever the response is, because the change may commit even if the call fails.
         let cluster = members.members.keys().map(|id| id.0).chain([id]).collect();
-        self.shared.changes.pending_starts.lock().push((id, cluster));
+        self.shared.membership.pending_starts.lock().push((id, cluster));
         let duplicate_errors = [EtcdError::MemberExist, EtcdError::PeerURLExist];
         self.change(Change::Add(record), &duplicate_errors).await;
     }
 
     async fn promote(&mut self, id: u64) {
-        let is_being_removed = self.shared.changes.removals.lock().contains(&id);
+        let is_being_removed = self.shared.membership.removals.lock().contains(&id);
         let duplicate_errors = if is_being_removed {
             &[][..]
         } else {
@@ -181,24 +181,24 @@ impl Administrator {
     }
 
     async fn remove(&mut self, id: u64) {
-        self.shared.changes.removals.lock().insert(id);
+        self.shared.membership.removals.lock().insert(id);
         self.change(Change::Remove(id), &[EtcdError::MemberNotFound]).await;
     }
 
     /// Sends a membership change to one member. `duplicate_errors` are the errors that mean "already applied". The
     /// simulation fails if the first request for a change returns such an error.
     async fn change(&mut self, change: Change, duplicate_errors: &[EtcdError]) {
-        let is_first = !self.requested.contains(&change);
-        self.requested.push(change.clone());
+        let is_first_request = !self.requested_changes.contains(&change);
+        self.requested_changes.push(change.clone());
         let endpoint = self.endpoint();
         let request = change.clone();
         let call = invoke_with_timeout(CHANGE_TIMEOUT, &endpoint, move |member| {
             Box::pin(async move { member.change_members(request).await })
         });
         match call.await {
-            Some(Ok(_)) => self.shared.changes.acknowledged.lock().push(change),
+            Some(Ok(_)) => self.shared.membership.acknowledged.lock().push(change),
             Some(Err(RequestError::Etcd(error)))
-                if is_first && duplicate_errors.contains(&error) =>
+                if is_first_request && duplicate_errors.contains(&error) =>
             {
                 let failure = format!("{change:?} was requested only once, but rejected: {error}");
                 self.shared.fail(failure);

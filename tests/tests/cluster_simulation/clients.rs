@@ -47,14 +47,14 @@ pub(crate) struct Shared {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) stop: AtomicBool,
     pub(crate) pause: AtomicBool,
-    pub(crate) acknowledged: AtomicU64,
+    pub(crate) acknowledged_writes: AtomicU64,
     /// Whether the cluster has settled after the faults.
     pub(crate) is_steady: AtomicBool,
     /// The highest steady-state write latency since the last reset, in milliseconds.
-    pub(crate) slowest_write: AtomicU64,
+    pub(crate) max_write_latency_ms: AtomicU64,
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
-    pub(crate) changes: MembershipChanges,
+    pub(crate) membership: MembershipChanges,
     /// Whether the workload that grants and revokes permissions is still running.
     pub(crate) changing_permissions: AtomicBool,
     /// Keys whose permission was revoked, each with the last revision at which the `guest` user could write it.
@@ -299,9 +299,9 @@ impl Client {
         let latency = started.elapsed().as_millis() as u64;
         self.last_endpoint = Some(endpoint);
         if is_steady {
-            self.shared.slowest_write.fetch_max(latency, Ordering::Relaxed);
+            self.shared.max_write_latency_ms.fetch_max(latency, Ordering::Relaxed);
         }
-        self.shared.acknowledged.fetch_add(1, Ordering::Relaxed);
+        self.shared.acknowledged_writes.fetch_add(1, Ordering::Relaxed);
         Some(response)
     }
 }
@@ -313,22 +313,22 @@ const WATCH_DURATION_MAX_MS: u64 = 3_000;
 /// it saw.
 pub(crate) async fn watcher(shared: Arc<Shared>, id: u32, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed.wrapping_sub((1 + u64::from(id)) << 32));
-    let mut next = 1;
+    let mut next_revision = 1;
     while !shared.stop.load(Ordering::Relaxed) {
         let member = random.random_range(1..=shared.endpoints.len() as u64);
         let duration = Duration::from_millis(random.random_range(1..=WATCH_DURATION_MAX_MS));
-        next = watch_member(shared.clone(), member, next, duration).await;
+        next_revision = watch_member(shared.clone(), member, next_revision, duration).await;
         // Give another member time to come up.
         tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-/// Watches one member from revision `next`, for `duration` or until the member exits. Returns the revision to resume
+/// Watches one member from revision `next_revision`, for `duration` or until the member exits. Returns the revision to resume
 /// from.
 pub(crate) async fn watch_member(
     shared: Arc<Shared>,
     member: u64,
-    mut next: i64,
+    mut next_revision: i64,
     duration: Duration,
 ) -> i64 {
     let (sender, mut responses) = mpsc::unbounded_channel();
@@ -337,17 +337,17 @@ pub(crate) async fn watch_member(
         Box::pin(async move {
             // The simulation only ends once every `Arc<Shared>` is dropped, so a stalled watch causes a timeout.
             let _guard = guard;
-            watch(&member.keyspace, next, sender).await;
+            watch(&member.keyspace, next_revision, sender).await;
         })
     });
     let endpoint = shared.endpoints[member as usize - 1].lock().clone();
     if endpoint.is_none_or(|endpoint| endpoint.send(request).is_err()) {
-        return next;
+        return next_revision;
     }
     let mut record = WatchRecord {
         name: format!("member {member}"),
         prefix: String::new(),
-        start_revision: next,
+        start_revision: next_revision,
         with_prev_kv: true,
         responses: Vec::new(),
     };
@@ -359,15 +359,15 @@ pub(crate) async fn watch_member(
                 continue;
             }
             let changes: Vec<Change> = response.events.iter().map(to_change).collect();
-            next = changes.last().map_or(next, |last| last.revision + 1);
+            next_revision = changes.last().map_or(next_revision, |last| last.revision + 1);
             let revision = output.header_revision;
-            replay::record(("watch", member, revision, next));
+            replay::record(("watch", member, revision, next_revision));
             record.responses.push(WatchBatch { revision, changes });
         }
     })
     .await;
     shared.watches.lock().push(record);
-    next
+    next_revision
 }
 
 /// Watches all keys with `prev_kv`, and forwards each response to `sender`. Once the client disconnects, runs until the
@@ -386,16 +386,16 @@ async fn watch(
         ..Default::default()
     });
     // Revision 1 has no event.
-    let mut delivered = (start_revision - 1).max(1);
-    let mut target = None;
-    while target.is_none_or(|target| delivered < target) {
+    let mut delivered_revision = (start_revision - 1).max(1);
+    let mut final_revision = None;
+    while final_revision.is_none_or(|final_revision| delivered_revision < final_revision) {
         tokio::select! {
             biased;
-            () = sender.closed(), if target.is_none() => target = Some(keyspace.reader().revision()),
+            () = sender.closed(), if final_revision.is_none() => final_revision = Some(keyspace.reader().revision()),
             output = std::future::poll_fn(|context| stream.poll_next(context)) => {
                 let Some(output) = output else { return };
                 let events = output.to_response(0, 0, 0).events;
-                delivered = events.last().map_or(delivered, |event| to_change(event).revision);
+                delivered_revision = events.last().map_or(delivered_revision, |event| to_change(event).revision);
                 let _ = sender.send(output);
             }
         }

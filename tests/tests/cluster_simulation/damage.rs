@@ -10,7 +10,9 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::member::{Crash, Member};
-use crate::{Event, FAULTS, IDEAL, PROGRESS_WRITES, SETTLING_TICKS, Simulation, SimulationPlan};
+use crate::{
+    Event, IDEAL, PROGRESS_WRITES, RANDOM_FAULTS, SETTLING_TICKS, Simulation, SimulationPlan,
+};
 
 /// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
 const CORRUPTIONS_PER_MEMBER_MAX: usize = 2;
@@ -53,13 +55,13 @@ fn files_recursive(directory: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips a bit in every file with this name. Old copies may remain, because they are deleted in the background.
-fn flip_bit(directory: &Path, name: &str, salt: usize) {
+fn flip_bit(directory: &Path, name: &str, random_bits: usize) {
     for path in files_recursive(directory).into_iter().filter(|path| path.ends_with(name)) {
         // Leave the snapshot's format version intact, or the member would stop and ask for an upgrade.
         let header_len = if name.ends_with(".snapshot") { 8 } else { 0 };
         if let Some(mut bytes) = fs::read(&path).ok().filter(|bytes| bytes.len() > header_len) {
-            let offset = header_len + salt % (bytes.len() - header_len);
-            bytes[offset] ^= 1 << (salt % 8);
+            let offset = header_len + random_bits % (bytes.len() - header_len);
+            bytes[offset] ^= 1 << (random_bits % 8);
             // The file may have been deleted concurrently.
             let _ = fs::write(path, bytes);
         }
@@ -83,7 +85,7 @@ impl Member {
         self.disk.sync_directory(&self.log_directory()).unwrap();
     }
 
-    fn damage(&mut self, damage: Damage, salt: usize) {
+    fn damage(&mut self, damage: Damage, random_bits: usize) {
         self.apply_last_crash();
         let mut segments = self.log_files();
         segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
@@ -91,27 +93,33 @@ impl Member {
             let bytes = self.disk.content(path).unwrap();
             (bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1), bytes)
         };
-        let member = self.store.directory().join("member");
+        let member_dir = self.store.directory().join("member");
         let newest = segments.last().unwrap();
         match damage {
             Damage::FlippedBitInLog => {
-                let segment = &segments[salt % segments.len()];
-                self.disk.flip_bit(segment, (salt % read_segment(segment).0) as u64, salt as u8);
+                let segment = &segments[random_bits % segments.len()];
+                self.disk.flip_bit(
+                    segment,
+                    (random_bits % read_segment(segment).0) as u64,
+                    random_bits as u8,
+                );
             }
             Damage::ZeroedEndOfLog => {
                 let (used_bytes, mut bytes) = read_segment(newest);
                 // A recycled segment ends with stale data, so read the synced length from the `end` file.
                 let end = self.disk.content(&self.log_directory().join("end")).unwrap();
-                let synced = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
-                let from = synced.min(used_bytes).saturating_sub(1 + salt % (4 * BLOCK_BYTES));
+                let synced_bytes = u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize;
+                let from = synced_bytes
+                    .min(used_bytes)
+                    .saturating_sub(1 + random_bits % (4 * BLOCK_BYTES));
                 bytes[from / BLOCK_BYTES * BLOCK_BYTES..].fill(0);
                 self.disk.write_file(newest, bytes);
             }
             Damage::NewestSegmentDeleted => self.remove_log_files(std::slice::from_ref(newest)),
             Damage::LogDeleted => self.remove_log_files(&self.log_files()),
             Damage::StoreCorrupted => {
-                flip_bit(&member.join("snapshot"), "memory-engine.snapshot", salt);
-                for file in files_recursive(&member.join("store")) {
+                flip_bit(&member_dir.join("snapshot"), "memory-engine.snapshot", random_bits);
+                for file in files_recursive(&member_dir.join("store")) {
                     if file.file_name().unwrap().to_string_lossy().starts_with("MANIFEST") {
                         fs::remove_file(file).unwrap();
                     }
@@ -119,13 +127,21 @@ impl Member {
             }
             Damage::StoreDeleted => {
                 for name in ["store", "snapshot"] {
-                    fs::remove_dir_all(member.join(name)).unwrap();
+                    fs::remove_dir_all(member_dir.join(name)).unwrap();
                 }
             }
             Damage::FlippedBitInMetadata => {
-                flip_bit(&member.join("snapshot"), "COMPLETE", salt);
-                flip_bit(&member, ["health.json", "health.json.copy"][salt % 2], salt);
-                flip_bit(&member, ["store/CURRENT", "store/CURRENT.copy"][salt % 2], salt);
+                flip_bit(&member_dir.join("snapshot"), "COMPLETE", random_bits);
+                flip_bit(
+                    &member_dir,
+                    ["health.json", "health.json.copy"][random_bits % 2],
+                    random_bits,
+                );
+                flip_bit(
+                    &member_dir,
+                    ["store/CURRENT", "store/CURRENT.copy"][random_bits % 2],
+                    random_bits,
+                );
             }
         }
         self.store.mark_synced().unwrap();
@@ -184,9 +200,9 @@ impl Simulation {
     }
 
     fn damage(&mut self, id: u64, damage: Damage) {
-        let salt = self.random.random::<u32>() as usize;
-        self.record(format!("damage {id}: {damage:?}"));
-        self.member(id).damage(damage, salt);
+        let random_bits = self.random.random::<u32>() as usize;
+        self.log_event(format!("damage {id}: {damage:?}"));
+        self.member(id).damage(damage, random_bits);
     }
 
     /// Waits until no member reports corruption or a repair.
@@ -201,8 +217,12 @@ impl Simulation {
 /// Runs three or five members with random faults, and damages a minority of them.
 pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
     let initial_members = if seed.is_multiple_of(5) { 5 } else { 3 };
-    let plan =
-        SimulationPlan { initial_members, changes_members: false, final_additions: 1, ..FAULTS };
+    let plan = SimulationPlan {
+        initial_members,
+        changes_members: false,
+        final_additions: 1,
+        ..RANDOM_FAULTS
+    };
     let mut simulation = Simulation::new(seed, plan);
     let first = simulation.random.random_range(0..initial_members);
     let minority = (first..first + initial_members / 2).map(|number| number % initial_members + 1);

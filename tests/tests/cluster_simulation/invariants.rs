@@ -31,10 +31,14 @@ impl Invariants {
     pub(crate) fn vote_written(&self, member: u64, term: u64) {
         let mut terms = self.written_terms.lock();
         let highest = terms.entry(member).or_default();
-        let mut damaged = self.terms_after_damage.lock();
-        let before =
-            damaged.get_mut(&member).map_or(*highest, |last| std::mem::replace(last, term));
-        assert!(before <= term, "member {member} went back from term {before} to term {term}");
+        let mut terms_after_damage = self.terms_after_damage.lock();
+        let previous_term = terms_after_damage
+            .get_mut(&member)
+            .map_or(*highest, |last| std::mem::replace(last, term));
+        assert!(
+            previous_term <= term,
+            "member {member} went back from term {previous_term} to term {term}"
+        );
         if *highest < term {
             *highest = term;
             self.new_votes.lock().push(member);
@@ -54,10 +58,11 @@ impl Invariants {
         }
         replay::record(("leader", member, term));
         let terms = self.written_terms.lock();
-        let durable = voters.iter().filter(|voter| terms.get(&voter.0) >= Some(&term)).count();
+        let persisted_votes =
+            voters.iter().filter(|voter| terms.get(&voter.0) >= Some(&term)).count();
         assert!(
-            2 * durable > voters.len(),
-            "member {member} leads term {term}, but only {durable} of {voters:?} have persisted a vote in that term"
+            2 * persisted_votes > voters.len(),
+            "member {member} leads term {term}, but only {persisted_votes} of {voters:?} have persisted a vote in that term"
         );
     }
 

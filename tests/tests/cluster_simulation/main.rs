@@ -125,8 +125,8 @@ enum Event {
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
     HealDisk { member: u64 },
-    Transfer { to: u64 },
-    Reset { one: u64, other: u64 },
+    TransferLeadership { to: u64 },
+    ResetConnections { one: u64, other: u64 },
 }
 
 /// Options of a simulation.
@@ -145,7 +145,7 @@ pub(crate) struct SimulationPlan {
     pub(crate) conditions: Option<Conditions>,
 }
 
-const FAULTS: SimulationPlan = SimulationPlan {
+const RANDOM_FAULTS: SimulationPlan = SimulationPlan {
     initial_members: 3,
     has_faults: true,
     changes_members: true,
@@ -293,7 +293,7 @@ impl Simulation {
 
     /// Starts new members, and stops those that have been notified of their removal.
     fn apply_membership_changes(&mut self) {
-        let pending_starts = std::mem::take(&mut *self.shared.changes.pending_starts.lock());
+        let pending_starts = std::mem::take(&mut *self.shared.membership.pending_starts.lock());
         for (id, initial_cluster) in pending_starts {
             let member = self.members.get_mut(&id).unwrap();
             if !member.exists() {
@@ -301,14 +301,14 @@ impl Simulation {
                 self.schedule(1, 300, Event::Start { member: id });
             }
         }
-        let removed = |member: &&Member| {
+        let must_stop = |member: &&Member| {
             member.removal_notified.load(Ordering::Relaxed) && !member.is_removed
         };
         let removed: Vec<u64> =
-            self.members.values().filter(removed).map(|member| member.id).collect();
+            self.members.values().filter(must_stop).map(|member| member.id).collect();
         for id in removed {
-            self.record(format!("{id} exits: it was removed"));
-            if !self.shared.changes.removals.lock().contains(&id) {
+            self.log_event(format!("{id} exits: it was removed"));
+            if !self.shared.membership.removals.lock().contains(&id) {
                 let failure =
                     format!("member {id} exited as removed, but its removal was never requested");
                 self.failures.lock().push(failure);
@@ -331,7 +331,9 @@ impl Simulation {
                 self.handle_event(Event::Crash { member: id, kind: Crash::Killed });
             }
             self.upgrades += 1;
-            self.record(format!("{id} exited on a command from a newer version, and was upgraded"));
+            self.log_event(format!(
+                "{id} exited on a command from a newer version, and was upgraded"
+            ));
         }
     }
 
@@ -341,7 +343,7 @@ impl Simulation {
             if needs_repair.swap(false, Ordering::Relaxed)
                 && !crash_pending.swap(true, Ordering::Relaxed)
             {
-                self.record(format!("{id} restarts to repair its storage"));
+                self.log_event(format!("{id} restarts to repair its storage"));
                 // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
                 if self.members[&id].health.kind_under_repair().is_some() {
                     self.invariants.vote_may_be_lost(id);
@@ -368,8 +370,8 @@ impl Simulation {
             let any_member = self.running().choose(&mut self.random).copied().unwrap_or(member);
             let event = match self.random.random_range(0..6) {
                 _ if !has_faults => continue,
-                0 => Event::Transfer { to: member },
-                1 => Event::Transfer { to: any_member },
+                0 => Event::TransferLeadership { to: member },
+                1 => Event::TransferLeadership { to: any_member },
                 2 => Event::Crash { member, kind: Crash::PowerLost },
                 _ => continue,
             };
@@ -385,7 +387,7 @@ impl Simulation {
 
     /// Requests a leadership transfer on every running member. Only the leader acts on it.
     fn transfer_leadership(&mut self, to: u64) {
-        self.record(format!("transfer leadership to {to}"));
+        self.log_event(format!("transfer leadership to {to}"));
         let to = MemberId(to);
         for id in self.running() {
             drop(self.spawn_on(id, move |member| {
@@ -400,9 +402,9 @@ impl Simulation {
         description: &str,
         mut done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), String> {
-        let limit = self.tick + RECOVERY_TICKS_MAX;
+        let deadline = self.tick + RECOVERY_TICKS_MAX;
         while !done(self) {
-            if self.tick >= limit {
+            if self.tick >= deadline {
                 return Err(format!(
                     "timed out after {RECOVERY_TICKS_MAX} ms waiting until {description}"
                 ));
@@ -417,7 +419,7 @@ impl Simulation {
         self.events.entry(at).or_default().push(event);
     }
 
-    fn record(&mut self, description: String) {
+    fn log_event(&mut self, description: String) {
         println!("{:>6} {description}", self.tick);
         replay::record(description);
         self.logged_events += 1;
@@ -435,12 +437,12 @@ impl Simulation {
                 }
             }
             Event::HealPartition { from, to, reset } => {
-                self.record(format!("heal {from} -> {to}, reset: {reset}"));
+                self.log_event(format!("heal {from} -> {to}, reset: {reset}"));
                 self.network.heal(from, to, reset);
             }
             Event::Crash { member, .. } if !self.members[&member].is_up() => {}
             Event::Crash { member, kind } => {
-                self.record(format!("crash {member}: {kind:?}"));
+                self.log_event(format!("crash {member}: {kind:?}"));
                 self.members.get_mut(&member).unwrap().crash(kind);
                 // Sometimes restart quickly, so that the member returns while an election or write is still in
                 // progress.
@@ -449,18 +451,18 @@ impl Simulation {
             }
             Event::Start { member } if self.members[&member].is_removed => {}
             Event::Start { member } => {
-                self.record(format!("start {member}"));
+                self.log_event(format!("start {member}"));
                 let tick = self.tick;
                 self.members.get_mut(&member).unwrap().start(tick);
             }
             Event::HealDisk { member } => {
                 self.members[&member].set_disk_latency(0);
             }
-            Event::Reset { one, other } => {
-                self.record(format!("reset {one} - {other}"));
+            Event::ResetConnections { one, other } => {
+                self.log_event(format!("reset {one} - {other}"));
                 self.network.reset(one, other);
             }
-            Event::Transfer { to } => self.transfer_leadership(to),
+            Event::TransferLeadership { to } => self.transfer_leadership(to),
         }
     }
 
@@ -474,56 +476,56 @@ impl Simulation {
         let others: Vec<u64> = self.members.values().filter(exists).map(|other| other.id).collect();
         match self.random.random_range(0..10) {
             0 => {
-                self.record(format!("isolate {id}"));
+                self.log_event(format!("isolate {id}"));
                 let pairs =
                     others.into_iter().flat_map(|other| [(id, other), (other, id)]).collect();
                 self.partition(pairs);
             }
             1 => {
-                self.record(format!("block traffic to {id}"));
+                self.log_event(format!("block traffic to {id}"));
                 self.partition(others.into_iter().map(|other| (other, id)).collect());
             }
             2 => {
-                self.record(format!("block traffic from {id}"));
+                self.log_event(format!("block traffic from {id}"));
                 self.partition(others.into_iter().map(|other| (id, other)).collect());
             }
             3 => {
                 let other = up[self.random.random_range(0..up.len())];
-                self.record(format!("partition {id} -> {other}"));
+                self.log_event(format!("partition {id} -> {other}"));
                 self.partition(vec![(id, other)]);
             }
             4 => self.crash_member(id),
             5 => {
                 for _ in 0..self.random.random_range(1..=30) {
                     if let Some(other) = others.choose(&mut self.random).copied() {
-                        self.schedule(1, 600, Event::Reset { one: id, other });
+                        self.schedule(1, 600, Event::ResetConnections { one: id, other });
                     }
                 }
             }
             6 => {
                 let until = self.tick + self.random.random_range(50..=2_000);
-                self.record(format!("pause {id} until {until}"));
+                self.log_event(format!("pause {id} until {until}"));
                 self.members.get_mut(&id).unwrap().paused_until = until;
             }
             7 => {
-                self.record(format!(
+                self.log_event(format!(
                     "{id} is upgraded and proposes a command that older versions cannot apply"
                 ));
                 self.propose_newer_version_command(id);
             }
             8 => {
                 // Slow down the disks first, so that many writes are in flight when the power fails.
-                self.record("all disks become slow, and then all members lose power".into());
-                let after = self.random.random_range(1..=200);
+                self.log_event("all disks become slow, and then all members lose power".into());
+                let delay = self.random.random_range(1..=200);
                 for member in up {
                     self.members[&member].set_disk_latency(100);
-                    self.schedule(after, after, Event::Crash { member, kind: Crash::PowerLost });
-                    self.schedule(after, after, Event::HealDisk { member });
+                    self.schedule(delay, delay, Event::Crash { member, kind: Crash::PowerLost });
+                    self.schedule(delay, delay, Event::HealDisk { member });
                 }
             }
             _ => {
                 let delay = self.random.random_range(5..=150);
-                self.record(format!("disk of {id} is slow: {delay} ms"));
+                self.log_event(format!("disk of {id} is slow: {delay} ms"));
                 self.members[&id].set_disk_latency(delay);
                 self.schedule(200, 1_500, Event::HealDisk { member: id });
             }
@@ -564,12 +566,12 @@ impl Simulation {
         // Power usually fails mid-write, so the process sees I/O errors before it dies.
         let operations = self.random.random_range(1..=6);
         self.members[&id].disk.lose_power_at_operation(operations);
-        self.record(format!("{id} will lose power after {operations} disk operations"));
+        self.log_event(format!("{id} will lose power after {operations} disk operations"));
         self.schedule(1, 40, Event::Crash { member: id, kind: Crash::PowerLost });
     }
 
     fn heal(&mut self) {
-        self.record("heal".into());
+        self.log_event("heal".into());
         self.network.heal_all();
         for member in self.members.values_mut() {
             member.paused_until = 0;
@@ -631,9 +633,9 @@ impl Simulation {
 
     /// Steps until this many more writes are acknowledged.
     fn wait_for_writes(&mut self, writes: u64) -> Result<(), String> {
-        let target = self.shared.acknowledged.load(Ordering::Relaxed) + writes;
+        let target = self.shared.acknowledged_writes.load(Ordering::Relaxed) + writes;
         self.step_until("the cluster accepts writes", |sim| {
-            sim.shared.acknowledged.load(Ordering::Relaxed) >= target
+            sim.shared.acknowledged_writes.load(Ordering::Relaxed) >= target
         })
     }
 
@@ -691,17 +693,17 @@ impl Simulation {
         while self.tick < FAULTS_END {
             self.step()?;
         }
-        self.shared.changes.stop.store(true, Ordering::Relaxed);
+        self.shared.membership.stop.store(true, Ordering::Relaxed);
         self.heal();
         // Members that are down restart at their scheduled time.
         self.step_until("all faults are healed", |sim| {
-            sim.events.is_empty() && sim.shared.changes.pending_starts.lock().is_empty()
+            sim.events.is_empty() && sim.shared.membership.pending_starts.lock().is_empty()
         })?;
         self.heal();
         self.wait_for_writes(PROGRESS_WRITES)?;
         self.wait_until_healthy()?;
         self.step_until("the healed cluster grows", |sim| {
-            sim.shared.changes.finished.load(Ordering::Relaxed)
+            sim.shared.membership.finished.load(Ordering::Relaxed)
         })?;
         self.step_until("the last permission change completes", |sim| {
             !sim.shared.changing_permissions.load(Ordering::Relaxed)
@@ -712,7 +714,7 @@ impl Simulation {
 
     /// Stops the clients, and checks their history.
     fn stop_and_check(&mut self) -> Result<String, String> {
-        self.shared.changes.stop.store(true, Ordering::Relaxed);
+        self.shared.membership.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
         // Each client holds a reference to `shared`, so a count of 1 means that all clients have exited.
         self.step_until("the clients exit and their watches catch up", |sim| {
@@ -742,16 +744,16 @@ impl Simulation {
         self.shared.pause.store(false, Ordering::Relaxed);
         self.check_write_latency(self.conditions.first_write_ticks_max())?;
         match self.highest_term()? {
-            after if after == term => Ok(()),
-            after => Err(format!("the term rose from {term} to {after} in the steady state")),
+            new_term if new_term == term => Ok(()),
+            new_term => Err(format!("the term rose from {term} to {new_term} in the steady state")),
         }
     }
 
     /// Lets the clients write for a while. Fails if one write takes longer than `limit`.
     fn check_write_latency(&mut self, limit: u64) -> Result<(), String> {
-        self.shared.slowest_write.store(0, Ordering::Relaxed);
+        self.shared.max_write_latency_ms.store(0, Ordering::Relaxed);
         self.step_for(STEADY_TICKS)?;
-        match self.shared.slowest_write.load(Ordering::Relaxed) {
+        match self.shared.max_write_latency_ms.load(Ordering::Relaxed) {
             0 => Err(format!("no write in {STEADY_TICKS} ms")),
             slowest if slowest > limit => {
                 Err(format!("a write took {slowest} ms, the limit is {limit}"))
@@ -782,7 +784,7 @@ impl Simulation {
 
     /// Waits until all members have applied the same log, and all pending promotions are done.
     fn wait_for_convergence(&mut self) -> Result<Vec<u64>, String> {
-        let limit = self.tick + RECOVERY_TICKS_MAX;
+        let deadline = self.tick + RECOVERY_TICKS_MAX;
         loop {
             let running = self.running();
             let states = self.invoke_all(&running, |member| {
@@ -811,7 +813,7 @@ impl Simulation {
                     return Ok(members);
                 }
             }
-            if self.tick > limit {
+            if self.tick > deadline {
                 return Err(format!("members did not converge: {states:#?}"));
             }
         }
@@ -822,8 +824,8 @@ impl Simulation {
             Box::pin(async move {
                 let reader = member.keyspace.reader();
                 let hash = reader.hash_kv(0).expect("the current revision can be hashed");
-                let all_tables = reader.hash().expect("the engine is readable");
-                (hash.hash, hash.revision, all_tables, member.keyspace.auth().revision())
+                let engine_hash = reader.hash().expect("the engine is readable");
+                (hash.hash, hash.revision, engine_hash, member.keyspace.auth().revision())
             })
         })?;
         replay::record(&hashes);
@@ -850,8 +852,8 @@ impl Simulation {
         }
         let was_added =
             |id| member_list.members.contains_key(&id) || member_list.removed.contains(&id);
-        for change in &*self.shared.changes.acknowledged.lock() {
-            let done = match change {
+        for change in &*self.shared.membership.acknowledged.lock() {
+            let is_applied = match change {
                 MemberChange::Add(member) => was_added(member.id()),
                 MemberChange::Promote(id) => {
                     voters.contains(&MemberId(*id)) || member_list.removed.contains(&MemberId(*id))
@@ -859,7 +861,7 @@ impl Simulation {
                 MemberChange::Remove(id) => member_list.removed.contains(&MemberId(*id)),
                 MemberChange::ForceSingle(_) => false,
             };
-            if !done {
+            if !is_applied {
                 return Err(format!("acknowledged change {change:?} was lost: {member_list:?}"));
             }
         }
@@ -872,16 +874,16 @@ impl Simulation {
         members: &[u64],
         removed: &BTreeSet<MemberId>,
     ) -> Result<(), String> {
-        let others: Vec<u64> =
+        let still_running: Vec<u64> =
             self.running().into_iter().filter(|id| removed.contains(&MemberId(*id))).collect();
-        let states = self.invoke_all(&others, |member| {
+        let states = self.invoke_all(&still_running, |member| {
             Box::pin(async move { member.replication.consensus.status() })
         })?;
         let knows_current_member = |status: &ConsensusStatus| {
             let mut known = status.voters.union(&status.learners);
             known.any(|id| members.contains(&id.0))
         };
-        let must_exit: Vec<u64> = others
+        let must_exit: Vec<u64> = still_running
             .into_iter()
             .zip(&states)
             .filter(|(_, status)| knows_current_member(status))
@@ -899,9 +901,11 @@ impl Simulation {
         let watches = std::mem::take(&mut *self.shared.watches.lock());
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
         for (key, revision) in &revocations {
-            if let Some(late) = events.iter().find(|e| e.key == *key && e.revision > *revision) {
+            if let Some(late_write) =
+                events.iter().find(|e| e.key == *key && e.revision > *revision)
+            {
                 return Err(format!(
-                    "{late:?} was written after the permission was revoked at revision {revision}"
+                    "{late_write:?} was written after the permission was revoked at revision {revision}"
                 ));
             }
         }
@@ -917,7 +921,7 @@ impl Simulation {
                 .sum::<usize>(),
             watches.len(),
             self.logged_events,
-            self.shared.changes.acknowledged.lock().len(),
+            self.shared.membership.acknowledged.lock().len(),
             self.shared.lease_expiries.expired_count(),
             self.snapshots.installed.load(Ordering::Relaxed),
             self.snapshots.forwarded.load(Ordering::Relaxed),
@@ -962,7 +966,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
             damage::follower_loses_write_to_storage_fault(seed, seed / 45 + offset)
         }
         2 if seed % 5 == 2 => damage::corrupt_leader_snapshot(seed),
-        _ => Simulation::new(seed, FAULTS).run(),
+        _ => Simulation::new(seed, RANDOM_FAULTS).run(),
     }
 }
 
@@ -994,11 +998,11 @@ fn transfers_during_snapshots(seed: u64) -> Result<String, String> {
         let catch_up = |member: Arc<Server>| -> BoxFuture<'static, _> {
             Box::pin(async move { member.replication.catch_up_with_leader().await })
         };
-        let caught_up = simulation.invoke_all(&[lagging], catch_up)?;
+        let results = simulation.invoke_all(&[lagging], catch_up)?;
         let elapsed = simulation.tick - started;
-        if caught_up[0].is_err() || elapsed > TRANSFER_RECOVERY_TICKS {
+        if results[0].is_err() || elapsed > TRANSFER_RECOVERY_TICKS {
             return Err(format!(
-                "{elapsed} ms after a leadership transfer, the catch-up of member {lagging} returned {caught_up:?}"
+                "{elapsed} ms after a leadership transfer, the catch-up of member {lagging} returned {results:?}"
             ));
         }
     }
@@ -1119,9 +1123,9 @@ fn a_cluster_with_faults_stays_linearizable_and_loses_nothing() {
 /// operation and watch response, with timestamps.
 #[test]
 fn a_seed_replays_exactly() {
-    let scenario: Scenario = |seed| Simulation::new(seed, FAULTS).run();
-    let rocksdb = metastore_tests::seed() / ROCKSDB_ONE_IN * ROCKSDB_ONE_IN;
-    let hashes = [rocksdb, rocksdb + 3].map(|seed| {
+    let scenario: Scenario = |seed| Simulation::new(seed, RANDOM_FAULTS).run();
+    let rocksdb_seed = metastore_tests::seed() / ROCKSDB_ONE_IN * ROCKSDB_ONE_IN;
+    let hashes = [rocksdb_seed, rocksdb_seed + 3].map(|seed| {
         let (first, second) = (replay::run(seed, scenario), replay::run(seed, scenario));
         assert!(first.passed, "SEED={seed}: {}", first.output);
         assert_eq!(first.verdict(), second.verdict(), "SEED={seed}");
@@ -1177,8 +1181,11 @@ fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
 #[test]
 fn election_succeeds_with_high_latency_and_slow_disks() {
     check([metastore_tests::seed()], |seed| {
-        Simulation::new(seed, SimulationPlan { conditions: Some(Conditions::WORST), ..FAULTS })
-            .run()
+        Simulation::new(
+            seed,
+            SimulationPlan { conditions: Some(Conditions::WORST), ..RANDOM_FAULTS },
+        )
+        .run()
     });
 }
 
@@ -1215,16 +1222,16 @@ fn a_new_leader_knows_a_member_added_by_its_predecessor() {
         let leader = simulation.wait_for_leader()?;
         let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
         let id = SLOW_DISKS.initial_members + 1;
-        let added = simulation.change_members(leader, MemberChange::Add(learner(id)));
+        let add_reply = simulation.change_members(leader, MemberChange::Add(learner(id)));
         let half_sync_ticks = Conditions::SLOW_DISKS.sync_ticks / 2;
         simulation.step_for(half_sync_ticks)?;
         simulation.network.partition(leader, other);
         simulation.network.partition(leader, third);
-        simulation.wait_for(added)??;
+        simulation.wait_for(add_reply)??;
         simulation.network.partition(other, leader);
         simulation.network.partition(third, leader);
-        let removed = simulation.change_members(other, MemberChange::Remove(id));
-        simulation.wait_for(removed)??;
+        let remove_reply = simulation.change_members(other, MemberChange::Remove(id));
+        simulation.wait_for(remove_reply)??;
         Ok(format!("member {other} has removed member {id}"))
     });
 }
@@ -1236,14 +1243,14 @@ fn a_leader_that_missed_the_commit_of_its_own_removal_exits() {
         let mut simulation = Simulation::new(seed, SLOW_DISKS);
         let leader = simulation.wait_for_leader()?;
         let (other, third) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        simulation.shared.changes.removals.lock().extend([leader, third]);
+        simulation.shared.membership.removals.lock().extend([leader, third]);
         drop(simulation.change_members(leader, MemberChange::Remove(leader)));
         simulation.step_for(Conditions::SLOW_DISKS.sync_ticks / 2)?;
         simulation.network.partition(other, leader);
         simulation.network.partition(third, leader);
         simulation.step_for(SETTLING_TICKS)?;
-        let removed = simulation.change_members(other, MemberChange::Remove(third));
-        simulation.wait_for(removed)??;
+        let remove_reply = simulation.change_members(other, MemberChange::Remove(third));
+        simulation.wait_for(remove_reply)??;
         simulation.step_until("the follower exits", |sim| sim.members[&third].is_removed)?;
         simulation.heal();
         simulation.step_until("the former leader exits", |sim| sim.members[&leader].is_removed)?;
@@ -1261,7 +1268,7 @@ fn simulation_detects_missing_log_fsync() {
     let first = metastore_tests::seed();
     let detected = (0..NO_SYNC_RUNS_MAX).any(|run| {
         let run = replay::run(first.wrapping_add(run), |seed| {
-            Simulation::new(seed, SimulationPlan { skips_sync: true, ..FAULTS }).run()
+            Simulation::new(seed, SimulationPlan { skips_sync: true, ..RANDOM_FAULTS }).run()
         });
         println!("seed {}: {}", run.seed, run.verdict());
         // A run that crashed or hung does not count as detecting the missing fsync.

@@ -41,7 +41,7 @@ use crate::observer::{RecordingStateMachine, SnapshotCounts};
 use crate::store_disk::StoreDisk;
 use crate::version::Version;
 
-const CLUSTER: u64 = 0x51;
+const CLUSTER_ID: u64 = 0x51;
 const LOG_DIRECTORY: &str = "/log";
 /// Prefix of storage errors that a restart cannot repair.
 const OPEN_FAILED: &str = "cannot open the storage";
@@ -189,7 +189,7 @@ impl Member {
             is_learner: false,
         };
         self.identity = Some(Identity {
-            cluster_id: CLUSTER,
+            cluster_id: CLUSTER_ID,
             member_id: MemberId(self.id),
             should_bootstrap,
             log_exists: false,
@@ -353,7 +353,7 @@ impl Process {
             unsafe_no_sync: environment.skips_sync,
             ..LogOptions::default()
         };
-        let log_identity = LogIdentity { cluster_id: CLUSTER, member_id: id };
+        let log_identity = LogIdentity { cluster_id: CLUSTER_ID, member_id: id };
         let (disk, path) = (Arc::new(self.disk.clone()), Path::new(LOG_DIRECTORY));
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
@@ -399,7 +399,7 @@ impl Process {
         tokio::spawn(drive_hub(hub, self.seed));
 
         let (events, mut peer_events) = mpsc::channel(1);
-        let (http, _no_http) = mpsc::channel(1);
+        let (http, _http_receiver) = mpsc::channel(1);
         let peer_service = Arc::new(PeerService::new(events, http));
         let mut options = assemble::consensus_options(&config, &identity, &health);
         options.random_seed = Some(self.seed);

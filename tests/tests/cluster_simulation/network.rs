@@ -36,7 +36,7 @@ struct State {
     now: u64,
     conditions: Conditions,
     /// When each member's link is next free, in ticks.
-    free_at: BTreeMap<u64, f64>,
+    link_free_at: BTreeMap<u64, f64>,
     /// One-way partitions, as (from, to) pairs.
     partitions: BTreeSet<(u64, u64)>,
     /// Members that have lost power, and so never close their connections.
@@ -56,7 +56,7 @@ struct Pipe {
     /// Whether the writer has closed the pipe. The reader sees EOF after the remaining data.
     closed: bool,
     reader_dropped: bool,
-    broken: bool,
+    is_reset: bool,
     /// Number of streams (at most two) that still use this pipe.
     open_ends: u8,
     reader: Option<Waker>,
@@ -69,7 +69,7 @@ impl Pipe {
     }
 
     fn abort(&mut self) {
-        self.broken = true;
+        self.is_reset = true;
         self.wake();
     }
 
@@ -87,7 +87,7 @@ impl Network {
                 random: StdRng::seed_from_u64(seed),
                 now: 0,
                 conditions,
-                free_at: BTreeMap::new(),
+                link_free_at: BTreeMap::new(),
                 partitions: BTreeSet::new(),
                 powered_off: BTreeSet::new(),
                 listeners: BTreeMap::new(),
@@ -103,7 +103,7 @@ impl Network {
         let State { now: clock, partitions, pipes, .. } = &mut *state;
         *clock = now;
         for pipe in pipes.values_mut() {
-            let arrived = pipe.chunks.front().is_some_and(|(due, _)| *due <= now);
+            let arrived = pipe.chunks.front().is_some_and(|(arrives_at, _)| *arrives_at <= now);
             if (arrived || pipe.closed)
                 && !partitions.contains(&(pipe.from, pipe.to))
                 && let Some(waker) = pipe.reader.take()
@@ -250,7 +250,7 @@ struct Stream {
     write_pipe: u64,
 }
 
-fn reset() -> io::Error {
+fn reset_error() -> io::Error {
     io::ErrorKind::ConnectionReset.into()
 }
 
@@ -263,16 +263,16 @@ impl AsyncRead for Stream {
         let mut state = self.network.state.lock();
         let State { now, partitions, pipes, .. } = &mut *state;
         let pipe = pipes.get_mut(&self.read_pipe).expect("a pipe outlives its streams");
-        if pipe.broken {
-            return Poll::Ready(Err(reset()));
+        if pipe.is_reset {
+            return Poll::Ready(Err(reset_error()));
         }
         if !partitions.contains(&(pipe.from, pipe.to)) {
             let mut has_read = false;
             while buffer.remaining() > 0 {
-                let Some((due, chunk)) = pipe.chunks.front_mut() else {
+                let Some((arrives_at, chunk)) = pipe.chunks.front_mut() else {
                     break;
                 };
-                if *due > *now {
+                if *arrives_at > *now {
                     break;
                 }
                 let length = chunk.len().min(buffer.remaining());
@@ -306,22 +306,23 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.network.state.lock();
-        let State { random, now, conditions, free_at, pipes, .. } = &mut *state;
+        let State { random, now, conditions, link_free_at, pipes, .. } = &mut *state;
         let pipe = pipes.get_mut(&self.write_pipe).expect("a pipe outlives its streams");
-        if pipe.broken || pipe.closed || pipe.reader_dropped {
-            return Poll::Ready(Err(reset()));
+        if pipe.is_reset || pipe.closed || pipe.reader_dropped {
+            return Poll::Ready(Err(reset_error()));
         }
         let length = bytes.len().min(PIPE_BYTES_MAX - pipe.bytes);
         if length == 0 && !bytes.is_empty() {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let previous = pipe.chunks.back().map_or(0, |(due, _)| *due);
-        let free_at = free_at.entry(pipe.from).or_default();
-        *free_at = free_at.max(*now as f64) + length as f64 / conditions.bytes_per_tick;
-        let due = previous.max(*free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
-        replay::record(("send", pipe.from, pipe.to, due, &bytes[..length]));
-        pipe.chunks.push_back((due, bytes[..length].to_vec()));
+        let last_arrival = pipe.chunks.back().map_or(0, |(arrives_at, _)| *arrives_at);
+        let link_free_at = link_free_at.entry(pipe.from).or_default();
+        *link_free_at = link_free_at.max(*now as f64) + length as f64 / conditions.bytes_per_tick;
+        let arrives_at =
+            last_arrival.max(*link_free_at as u64 + conditions.latency(random, pipe.from, pipe.to));
+        replay::record(("send", pipe.from, pipe.to, arrives_at, &bytes[..length]));
+        pipe.chunks.push_back((arrives_at, bytes[..length].to_vec()));
         pipe.bytes += length;
         Poll::Ready(Ok(length))
     }

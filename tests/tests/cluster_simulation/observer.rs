@@ -29,7 +29,7 @@ pub(crate) struct SnapshotCounts {
     pub(crate) forwarded: AtomicU64,
     /// Members that have started receiving a snapshot since this list was last drained.
     pub(crate) receivers: Mutex<Vec<u64>>,
-    placeholders: AtomicU64,
+    next_placeholder: AtomicU64,
 }
 
 pub(crate) struct RecordingStateMachine {
@@ -40,7 +40,7 @@ pub(crate) struct RecordingStateMachine {
     environment: Environment,
     version: Arc<Version>,
     /// Whether the latest snapshot was installed rather than built.
-    was_installed: Mutex<bool>,
+    snapshot_was_received: Mutex<bool>,
 }
 
 impl RecordingStateMachine {
@@ -56,13 +56,13 @@ impl RecordingStateMachine {
             leases: Mutex::default(),
             environment,
             version,
-            was_installed: Mutex::default(),
+            snapshot_was_received: Mutex::default(),
         };
-        observer.record_leases();
+        observer.record_lease_expiries();
         observer
     }
 
-    fn record_leases(&self) {
+    fn record_lease_expiries(&self) {
         let leases = self.inner.keyspace().reader().leases();
         let leases = leases.expect("the leases are readable");
         let leases: BTreeSet<i64> = leases.into_iter().map(|lease| lease.id).collect();
@@ -81,13 +81,13 @@ impl RecordingStateMachine {
         if self.environment.engine == "memory" {
             return Ok(snapshot);
         }
-        let number = self.environment.snapshots.placeholders.fetch_add(1, Ordering::Relaxed);
-        let (files, placeholder) =
+        let number = self.environment.snapshots.next_placeholder.fetch_add(1, Ordering::Relaxed);
+        let (files_dir, placeholder) =
             (staging_directory(number), staging_directory(number).with_extension("reference"));
-        fs::create_dir(&files)?;
+        fs::create_dir(&files_dir)?;
         for file in fs::read_dir(&snapshot.directory)? {
             let name = file?.file_name();
-            fs::hard_link(snapshot.directory.join(&name), files.join(&name))?;
+            fs::hard_link(snapshot.directory.join(&name), files_dir.join(&name))?;
         }
         fs::create_dir(&placeholder)?;
         fs::write(placeholder.join(PLACEHOLDER_FILE), format!("{number:PLACEHOLDER_BYTES$}"))?;
@@ -132,18 +132,18 @@ impl StateMachine for RecordingStateMachine {
         let can_apply = self.version.strip_new_field(&mut entries);
         self.inner.apply(entries, memberships)?;
         assert!(can_apply, "a member on the older version ignored an unknown command field");
-        self.record_leases();
+        self.record_lease_expiries();
         Ok(())
     }
 
     fn build_snapshot(&self) -> Result<SnapshotFiles, StateMachineError> {
-        let built = self.inner.build_snapshot()?;
-        *self.was_installed.lock() = false;
-        Ok(self.prepare_for_sending(built).unwrap())
+        let snapshot = self.inner.build_snapshot()?;
+        *self.snapshot_was_received.lock() = false;
+        Ok(self.prepare_for_sending(snapshot).unwrap())
     }
 
     fn current_snapshot(&self) -> Option<SnapshotFiles> {
-        if *self.was_installed.lock() {
+        if *self.snapshot_was_received.lock() {
             self.environment.snapshots.forwarded.fetch_add(1, Ordering::Relaxed);
         }
         self.inner.current_snapshot().map(|snapshot| self.prepare_for_sending(snapshot).unwrap())
@@ -170,9 +170,9 @@ impl StateMachine for RecordingStateMachine {
     ) -> Result<(), StateMachineError> {
         resolve_placeholder(directory).unwrap();
         self.inner.install_snapshot(directory, applied)?;
-        *self.was_installed.lock() = true;
+        *self.snapshot_was_received.lock() = true;
         self.environment.snapshots.installed.fetch_add(1, Ordering::Relaxed);
-        self.record_leases();
+        self.record_lease_expiries();
         Ok(())
     }
 }

@@ -37,37 +37,44 @@ enum Access {
     Revoked,
 }
 
-struct Permissions {
+struct PermissionWorkload {
     shared: Arc<Shared>,
     random: parking_lot::Mutex<StdRng>,
 }
 
 /// Enables authentication, and changes permissions until the faults end.
 pub(crate) async fn change_permissions(shared: Arc<Shared>, seed: u64) {
-    let this = Permissions { shared, random: StdRng::seed_from_u64(seed.rotate_left(17)).into() };
+    let workload =
+        PermissionWorkload { shared, random: StdRng::seed_from_u64(seed.rotate_left(17)).into() };
     for name in ["root", GUEST].map(str::to_owned) {
         let options = Some(UserAddOptions { no_password: true });
         let user = UserAddCommand { name: name.clone(), options, ..Default::default() };
-        this.propose_until_applied(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist).await;
+        workload
+            .propose_until_applied(Request::AuthUserAdd(user), EtcdError::UserAlreadyExist)
+            .await;
         let role = pb::AuthRoleAddRequest { name: name.clone() };
-        this.propose_until_applied(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist).await;
+        workload
+            .propose_until_applied(Request::AuthRoleAdd(role), EtcdError::RoleAlreadyExist)
+            .await;
         let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name };
-        while this
+        while workload
             .propose(Request::AuthUserGrantRole(grant.clone()))
             .await
             .is_none_or(|r| r.is_err())
         {}
     }
-    while this.propose(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err()) {}
-    let mut round = 0;
-    while !this.shared.changes.stop.load(Ordering::Relaxed) {
-        round += 1;
-        this.round(&format!("guarded{round}")).await;
+    while workload.propose(Request::AuthEnable(Default::default())).await.is_none_or(|r| r.is_err())
+    {
     }
-    this.shared.changing_permissions.store(false, Ordering::Relaxed);
+    let mut round = 0;
+    while !workload.shared.membership.stop.load(Ordering::Relaxed) {
+        round += 1;
+        workload.round(&format!("guarded{round}")).await;
+    }
+    workload.shared.changing_permissions.store(false, Ordering::Relaxed);
 }
 
-impl Permissions {
+impl PermissionWorkload {
     async fn round(&self, key: &str) {
         self.probe(key, Access::NotYetGranted).await;
         let perm = Permission {
@@ -110,18 +117,18 @@ impl Permissions {
         request: Request,
         already_done: EtcdError,
     ) -> Option<i64> {
-        let mut is_first = true;
+        let mut is_first_attempt = true;
         loop {
             match self.propose(request.clone()).await {
                 Some(Ok(revision)) => return Some(revision),
                 Some(Err(RequestError::Etcd(error))) if error == already_done => {
                     assert!(
-                        !is_first,
+                        !is_first_attempt,
                         "{request:?} was rejected as already done on its first attempt: {error}"
                     );
                     return None;
                 }
-                Some(Err(_)) | None => is_first = false,
+                Some(Err(_)) | None => is_first_attempt = false,
             }
         }
     }

@@ -65,21 +65,21 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Run {
     run_in_child(&test_name_or_run_scenario(scenario), seed)
 }
 
-/// Runs the seeds in parallel until `visit` returns false. Like [`run`], must be called from the test's own thread.
+/// Runs the seeds in parallel until `on_result` returns false. Like [`run`], must be called from the test's own thread.
 pub(crate) fn run_all(
     seeds: impl Iterator<Item = u64> + Send,
     scenario: Scenario,
-    visit: impl FnMut(Run) -> bool + Send,
+    on_result: impl FnMut(Run) -> bool + Send,
 ) {
     let test = test_name_or_run_scenario(scenario);
-    let (seeds, visit) = (Mutex::new(Some(seeds)), Mutex::new(visit));
+    let (seeds, on_result) = (Mutex::new(Some(seeds)), Mutex::new(on_result));
     let next = || seeds.lock().as_mut()?.next();
     thread::scope(|threads| {
         for _ in 0..thread::available_parallelism().map_or(1, NonZero::get) {
             threads.spawn(|| {
                 while let Some(seed) = next() {
                     let run = run_in_child(&test, seed);
-                    if !visit.lock()(run) {
+                    if !on_result.lock()(run) {
                         *seeds.lock() = None;
                     }
                 }
@@ -159,12 +159,12 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> i
         buffer.write_bytes(0, length);
         std::slice::from_raw_parts_mut(buffer, length)
     };
-    let filled = ENTROPY.with_borrow_mut(|entropy| match entropy {
+    let result = ENTROPY.with_borrow_mut(|entropy| match entropy {
         Some(entropy) => {
             entropy.fill_bytes(buffer);
             Ok(())
         }
         None => File::open("/dev/urandom")?.read_exact(buffer),
     });
-    filled.map_or(-1, |()| length as isize)
+    result.map_or(-1, |()| length as isize)
 }

@@ -41,14 +41,14 @@ static SYNCED: Mutex<BTreeMap<PathBuf, Contents>> = Mutex::new(BTreeMap::new());
 
 impl Contents {
     /// Records a file's contents or a directory's entries. Does nothing if `path` no longer exists.
-    fn read(&mut self, path: &Path) -> io::Result<()> {
-        match self.try_read(path) {
+    fn capture(&mut self, path: &Path) -> io::Result<()> {
+        match self.try_capture(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             result => result,
         }
     }
 
-    fn try_read(&mut self, path: &Path) -> io::Result<()> {
+    fn try_capture(&mut self, path: &Path) -> io::Result<()> {
         let metadata = fs::metadata(path)?;
         if metadata.is_dir() {
             let entries = fs::read_dir(path)?.map(|entry| {
@@ -72,10 +72,10 @@ impl Contents {
         Ok(())
     }
 
-    fn read_all(&mut self, path: &Path) -> io::Result<()> {
-        self.read(path)?;
+    fn capture_tree(&mut self, path: &Path) -> io::Result<()> {
+        self.capture(path)?;
         for entry in fs::read_dir(path).into_iter().flatten() {
-            self.read_all(&entry?.path())?;
+            self.capture_tree(&entry?.path())?;
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl StoreDisk {
     pub(crate) fn contents(&self) -> io::Result<Contents> {
         let root = fs::metadata(self.directory())?.ino();
         let mut contents = Contents { root, ..Contents::default() };
-        contents.read_all(&self.directory())?;
+        contents.capture_tree(&self.directory())?;
         Ok(contents)
     }
 
@@ -121,7 +121,7 @@ impl StoreDisk {
         // The lock stops a background compaction at its next sync, so the files are a consistent snapshot.
         let synced = SYNCED.lock();
         let mut written = Contents::default();
-        written.read_all(&self.directory())?;
+        written.capture_tree(&self.directory())?;
         let mut surviving = synced[&self.directory()].clone();
         if random.random_bool(0.5) {
             surviving.directories = written.directories;
@@ -142,7 +142,7 @@ impl StoreDisk {
         match surviving {
             None => fs::rename(old, self.directory())?,
             Some(surviving) => {
-                write(surviving, surviving.root, &self.directory())?;
+                write_tree(surviving, surviving.root, &self.directory())?;
                 fs::remove_dir_all(old)?;
             }
         }
@@ -151,12 +151,12 @@ impl StoreDisk {
 }
 
 /// Recreates a directory tree. Files and directories that were never synced come back empty.
-fn write(contents: &Contents, directory: Inode, path: &Path) -> io::Result<()> {
+fn write_tree(contents: &Contents, directory: Inode, path: &Path) -> io::Result<()> {
     fs::create_dir(path)?;
     for entry in contents.directories.get(&directory).into_iter().flatten() {
         let path = path.join(&entry.name);
         if entry.is_directory {
-            write(contents, entry.inode, &path)?;
+            write_tree(contents, entry.inode, &path)?;
         } else {
             let content = contents.files.get(&entry.inode);
             fs::write(path, content.map_or(&[][..], Vec::as_slice))?;
@@ -176,7 +176,7 @@ fn sync(descriptor: i32) -> io::Result<()> {
     let path = fs::read_link(format!("/proc/self/fd/{descriptor}"))?;
     let mut disks = SYNCED.lock();
     match disks.iter_mut().find(|(directory, _)| path.starts_with(directory)) {
-        Some((_, contents)) => contents.read(&path),
+        Some((_, contents)) => contents.capture(&path),
         None => {
             // SAFETY: the caller has the file open.
             let file = unsafe { BorrowedFd::borrow_raw(descriptor) };

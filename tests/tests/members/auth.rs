@@ -421,15 +421,15 @@ async fn a_snapshot_transfers_the_users() {
     let mut cluster = Cluster::start_with(server_under_test(), 3, &flags).await;
     let leader = cluster.leader().await;
     let lagging = (leader + 1) % 3;
-    let mut first = Session::new(&cluster.members[leader].endpoint());
+    let mut leader_session = Session::new(&cluster.members[leader].endpoint());
     // Create the users, then change them while one member is down, so that it gets the changes from a snapshot.
-    enable_auth(&mut first).await;
+    enable_auth(&mut leader_session).await;
     cluster.members[lagging].kill();
-    first.run("root: user-passwd alice new").await;
-    first.run("root: user-add carol carolpw").await;
-    first.run("root: user-grant carol role").await;
+    leader_session.run("root: user-passwd alice new").await;
+    leader_session.run("root: user-add carol carolpw").await;
+    leader_session.run("root: user-grant carol role").await;
     for number in 0..200 {
-        assert_eq!(first.run(&format!("root: put b{number} v")).await, "ok");
+        assert_eq!(leader_session.run(&format!("root: put b{number} v")).await, "ok");
     }
     cluster.members[lagging].restart().await;
     let session = Session::new(&cluster.members[lagging].endpoint());
@@ -554,16 +554,16 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     std::fs::write(&public, key.public_key_pem()).unwrap();
     let verify_flag = format!("--auth-token=jwt,sign-method=EdDSA,pub-key={}", public.display());
     let sign_flag = format!("--auth-token=jwt,sign-method=EdDSA,priv-key={private}");
-    let mut signing = Stores::start(&[&sign_flag]).await;
-    signing.run(AUTH_SETUP).await;
-    let mut verifying = Stores::start(&[&verify_flag]).await;
+    let mut signing_stores = Stores::start(&[&sign_flag]).await;
+    signing_stores.run(AUTH_SETUP).await;
+    let mut verifying_stores = Stores::start(&[&verify_flag]).await;
     // Logins fail without a private key, and must fail in the same way.
-    verifying.run(AUTH_SETUP).await;
-    let tokens = signing.sessions[0].tokens.clone();
-    for session in &mut verifying.sessions {
+    verifying_stores.run(AUTH_SETUP).await;
+    let tokens = signing_stores.sessions[0].tokens.clone();
+    for session in &mut verifying_stores.sessions {
         session.tokens.clone_from(&tokens);
     }
-    verifying
+    verifying_stores
         .run(
             "
             alice: get r1
@@ -572,5 +572,5 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
             ",
         )
         .await;
-    assert_eq!(verifying.sessions[1].run("alice: get r1").await, "ok [r1=v] 1");
+    assert_eq!(verifying_stores.sessions[1].run("alice: get r1").await, "ok [r1=v] 1");
 }

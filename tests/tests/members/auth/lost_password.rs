@@ -6,14 +6,14 @@ use metastore_tests::with_test_timeout;
 
 use super::*;
 
-fn auth(member: &Member) -> AuthClient<tonic::transport::Channel> {
+fn auth_client(member: &Member) -> AuthClient<tonic::transport::Channel> {
     AuthClient::new(member.client().channel.clone())
 }
 
 async fn can_log_in(member: &Member, password: &str) -> bool {
     let request =
         pb::AuthenticateRequest { name: "root".to_owned(), password: password.to_owned() };
-    match auth(member).authenticate(request).await {
+    match auth_client(member).authenticate(request).await {
         Ok(_) => true,
         Err(status) if status.message().contains("authentication failed") => false,
         Err(status) => panic!("{status}"),
@@ -21,7 +21,7 @@ async fn can_log_in(member: &Member, password: &str) -> bool {
 }
 
 async fn auth_revision(member: &Member) -> u64 {
-    let status = auth(member).auth_status(pb::AuthStatusRequest {}).await;
+    let status = auth_client(member).auth_status(pb::AuthStatusRequest {}).await;
     status.unwrap().into_inner().auth_revision
 }
 
@@ -37,12 +37,12 @@ async fn the_root_password_can_be_reset_with_a_flag() {
             password: "forgotten".to_owned(),
             ..pb::AuthUserAddRequest::default()
         };
-        auth(first).user_add(root).await.unwrap();
+        auth_client(first).user_add(root).await.unwrap();
         let role =
             pb::AuthUserGrantRoleRequest { user: "root".to_owned(), role: "root".to_owned() };
-        auth(first).user_grant_role(role).await.unwrap();
+        auth_client(first).user_grant_role(role).await.unwrap();
         let enable = pb::AuthEnableRequest {};
-        auth(first).auth_enable(enable).await.unwrap();
+        auth_client(first).auth_enable(enable).await.unwrap();
         assert!(can_log_in(first, "forgotten").await);
 
         let dir = tempfile::tempdir().unwrap();

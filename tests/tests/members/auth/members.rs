@@ -9,7 +9,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts an etcd cluster and a cluster under test, each with `voters` voters and optionally one learner.
 async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
-    let started = [Binary::Etcd, server_under_test()].map(|binary| async move {
+    let startups = [Binary::Etcd, server_under_test()].map(|binary| async move {
         let mut cluster = Cluster::start_with(binary, voters, &[FAST_BCRYPT]).await;
         cluster.leader().await;
         cluster.members[0].client().put("r1", "v").await.unwrap();
@@ -21,7 +21,7 @@ async fn start_clusters(voters: usize, with_learner: bool) -> Vec<Cluster> {
         client.wait_for_key("r1", CATCH_UP_TIMEOUT).await;
         cluster
     });
-    futures::future::join_all(started).await
+    futures::future::join_all(startups).await
 }
 
 /// Connects to each cluster through the member at the corresponding index.
