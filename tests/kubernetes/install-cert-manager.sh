@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds cert-manager's controllers from its Go module into the cache directory, once, and copies its CRDs. Prints the
+# Builds cert-manager's controllers from its Go module, unless they are cached, and copies its CRDs. Prints the
 # directory as its last line.
 set -euo pipefail
 

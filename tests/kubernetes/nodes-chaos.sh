@@ -1,4 +1,4 @@
-# Sourced by nodes.sh: injects random user, cloud and node faults for MINUTES under client load, and occasionally
+# Sourced by nodes.sh: injects random user errors and infrastructure faults for $MINUTES minutes under load, and sometimes
 # kills the operator. SEED replays the same events.
 # shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
 

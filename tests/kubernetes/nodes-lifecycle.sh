@@ -69,7 +69,7 @@ lose_volume() {
     kubectl delete pod "$member-0" --wait=false
     wait_for_replacement example 3 "$member"
 }
-step_under_load plain-clients "losing a volume with its claim" lose_volume
+step_under_load plain-clients "losing a volume and its PVC" lose_volume
 # unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the replacement member could
 # be scheduled onto the lost node.
 patch_cluster example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null

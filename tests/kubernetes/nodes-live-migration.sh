@@ -6,7 +6,7 @@
 
 on_node() { "$here/cluster/node-exec.sh" "$@"; }
 address() { echo "${NODE_NET:-10.97.0}.1$1"; }
-# urls PORT [NAMES]: the nodes' URLs, comma-separated, optionally prefixed with `node-1=` and so on.
+# urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with `node-N=`.
 urls() { for node in 1 2 3; do echo "${2:+node-$node=}https://$(address "$node"):$1"; done | paste --serial --delimiters=,; }
 # guide_commands TEXT: prints the first code block in the guide that contains TEXT.
 guide_commands() {

@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
 # End-to-end test on a real Kubernetes: a control plane on MetaStore, three nodes that run containers, images built
 # from this tree, the operator installed with Helm, and a three-member cluster applied with kubectl. While the cluster
-# is scaled, rolled, drained, killed, wiped and partitioned, a Pod with etcd's Go client continuously reads and writes
+# is scaled, restarted, drained, killed, wiped and partitioned, a Pod with etcd's Go client continuously reads and writes
 # through its Service and records every response. At the end, no acknowledged write may be lost, the history must be
 # linearizable, and no API call by the operator may have been forbidden.
 #
-# The test namespace is strict: it has a ResourceQuota, enforces Pod Security `restricted` and NetworkPolicies, and
+# The test namespace is restricted: it has a ResourceQuota, enforces Pod Security `restricted` and NetworkPolicies, and
 # its volumes cannot be expanded.
 #
 #   tests/kubernetes/nodes.sh          BIN_DIR=target/release: where the binaries are (default: target/debug)
 #   KEEP=1 tests/kubernetes/nodes.sh   leave everything running for inspection; cluster/down.sh --purge stops it
 #   REPORT=FILE                        write a table of the write downtime during each operation
 #   PARTS=lifecycle                    run only these parts; default: all nodes-*.sh except chaos
-#   PARTS=chaos MINUTES=60             random user, cloud and node faults; not run by default. SEED=N replays them
+#   PARTS=chaos MINUTES=60             random user errors and infrastructure faults. SEED=N replays them
 #   TIMEOUT_FACTOR=2                   multiplies all timeouts, for a busy machine
 #
 # Needs root, and permission to create Linux namespaces and cgroups. Run it with `make e2e-nodes`.
@@ -324,7 +324,7 @@ delete_leftovers() {
 for part in ${PARTS:-lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}; do
     # shellcheck source=/dev/null
     source "$here/nodes-$part.sh"
-    step "the clusters of the $part part are deleted" delete_leftovers
+    step "the clusters of nodes-$part.sh are deleted" delete_leftovers
 done
 
 # --- teardown

@@ -21,7 +21,7 @@ apiserver_options=(--encryption-provider-config="$work/encryption.yaml" --audit-
 shop() { kubectl --namespace shop "$@"; }
 # owned_by KIND NAME: prints ownerReferences that name this object as the owner.
 owned_by() { shop get "$1" "$2" -o jsonpath='[{"{"}apiVersion: {.apiVersion}, kind: {.kind}, name: {.metadata.name}, uid: {.metadata.uid}{"}"}]'; }
-# create KIND NAME OWNERS FIELDS
+# create API_VERSION/KIND NAME OWNERS FIELDS
 create() {
     printf '{apiVersion: %s, kind: %s, metadata: {name: %s, namespace: shop, ownerReferences: %s}, %s}\n' "${1%/*}" "${1##*/}" "$2" "$3" "$4" |
         sed '1i ---' >"$work/object.yaml"

@@ -1,6 +1,6 @@
 //! A history of client operations, with checks for whether a correct store could have produced that history.
 //!
-//! A complete history has the operations of all clients, plus all events of the store, read afterwards. Values are
+//! A complete history has the operations of all clients, plus all watch events, fetched after the run. Values are
 //! unique, so the events reveal whether a write with a lost response was applied. There are two checks:
 //!
 //! * [`History::check_operations`]: no lost, phantom or duplicated write; revisions respect real time; each key is
@@ -94,7 +94,7 @@ pub struct Change {
     pub previous: Option<Value>,
 }
 
-/// The lifetime of one watch. A client that resumes a watch starts a new record.
+/// One watch and all its responses. A client that resumes a watch starts a new record.
 #[derive(Clone, Debug, Default)]
 pub struct WatchRecord {
     /// The member that served the watch, for failure messages.

@@ -105,7 +105,7 @@ impl Workload {
         Self { shared, clients, endpoints, seed }
     }
 
-    /// Awaits `work` while the clients send transactions without pausing. On return, most have a request in flight.
+    /// Awaits `work` while the clients send transactions without pausing. On return, most clients are mid-request.
     pub async fn at_full_load<T>(&self, work: impl Future<Output = T>) -> T {
         self.shared.full_load.send_replace(true);
         let result = work.await;
@@ -134,8 +134,8 @@ impl Workload {
         );
     }
 
-    /// Injects a fault into the leader while writes are in flight. Waits until the other members have elected a leader and
-    /// acknowledged writes, and brings the old leader back. The workload's endpoint list must start with the members.
+    /// Injects a fault into the leader while writes are in flight. Brings it back once the other members have
+    /// elected a leader and are serving writes. Endpoint `i` of the workload must belong to `cluster.members[i]`.
     pub async fn fail_leader(&self, cluster: &mut Cluster, fault: Fault) {
         let leader = cluster.leader().await;
         self.wait_for_progress().await;

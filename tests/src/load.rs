@@ -82,7 +82,7 @@ impl Shared {
 }
 
 impl Load {
-    /// Starts clients over all endpoints, and one watcher for each endpoint.
+    /// Starts the clients, which are spread across the endpoints, and one watcher per endpoint.
     pub fn start(endpoints: Vec<String>, options: LoadOptions) -> Self {
         Self::start_with_watchers(endpoints.clone(), endpoints, options)
     }

@@ -553,7 +553,7 @@ impl Drop for Member {
             let lines: Vec<&str> = log.lines().collect();
             let from = lines.len().saturating_sub(LOG_TAIL_LINES);
             eprintln!(
-                "--- {} {} (start {}), last lines of its log:",
+                "--- {} {} (run #{}), last lines of its log:",
                 self.builder.binary.name(),
                 self.builder.name,
                 self.start_count

@@ -439,7 +439,7 @@ impl WatchStream {
     }
 
     fn send(&self, request: RequestUnion) {
-        // Sending fails if the server has closed the stream, and the reader task records that closure.
+        // Sending only fails if the server has closed the stream, which the reader task records.
         let _ = self.requests.send(pb::WatchRequest { request_union: Some(request) });
         self.received.lock().last_activity = Instant::now();
     }
@@ -527,8 +527,8 @@ impl Drop for WatchStream {
 }
 
 /// Waits for a compaction's background work, which changes whether HashKV counts a tombstone at the compact revision.
-/// When the work is done, HashKV at `revision` returns the hash that the compaction stored, which carries the previous
-/// compact revision.
+/// The work is done once HashKV at `revision` reports the previous compact revision, because that response comes from
+/// the hash that the compaction cached.
 async fn wait_for_compaction(client: &Client, revision: i64) {
     crate::eventually("a compaction is done", RESPONSE_TIMEOUT, || async {
         match client.hash_kv(revision).await {
@@ -605,7 +605,7 @@ fn describe_bytes(bytes: &[u8]) -> String {
 
 fn describe_kv(pair: &KeyValue) -> String {
     format!(
-        "{}={} (c{} m{} v{} l{})",
+        "{}={} (create={} mod={} version={} lease={})",
         describe_bytes(&pair.key),
         describe_bytes(&pair.value),
         pair.create_revision,

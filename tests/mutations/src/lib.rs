@@ -2,7 +2,7 @@
 //!
 //! Mutated inputs are almost valid. They exercise every parser of client, user or disk data. No parser may panic,
 //! hang or violate its invariants. Coverage-guided fuzzing (`make fuzz`) needs an instrumented rebuild of the server,
-//! whereas mutations find shallow bugs within a second of every test run. To search longer, run
+//! whereas mutations take a second and find shallow bugs in every test run. To search longer, run
 //! `METASTORE_TEST_EFFORT=300 cargo test --workspace --lib --test api mutated`.
 
 mod seeds;

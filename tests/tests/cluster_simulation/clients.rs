@@ -31,7 +31,7 @@ use crate::replay;
 const KEYS: u32 = 4;
 /// A call that takes longer has an unknown outcome.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first client's write timeout. It outlasts most partitions, so that members get to resend writes.
+/// The write timeout of client 0. It outlasts most partitions, so that members get to resend writes.
 const LONG_CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Clients with this ID or higher are sticky: they keep using a member while it responds. The other clients pick a
 /// random member for each request, so they soon block on a partitioned member. The sticky clients keep writing

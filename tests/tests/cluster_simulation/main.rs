@@ -194,7 +194,7 @@ struct Simulation {
     invariants: Arc<Invariants>,
     /// Number of members that were upgraded after exiting on a command from a newer version.
     upgrades: u64,
-    /// Members whose storage may be corrupted, listed once per remaining injection.
+    /// Members whose storage may be corrupted, each listed as many times as it may still be corrupted.
     corruption_targets: Vec<u64>,
     /// Number of fault, recovery and lifecycle events logged so far.
     logged_events: u64,
@@ -459,7 +459,7 @@ impl Simulation {
                 self.members[&member].set_disk_latency(0);
             }
             Event::ResetConnections { one, other } => {
-                self.log_event(format!("reset {one} - {other}"));
+                self.log_event(format!("reset the connections between {one} and {other}"));
                 self.network.reset(one, other);
             }
             Event::TransferLeadership { to } => self.transfer_leadership(to),
@@ -868,7 +868,7 @@ impl Simulation {
         Ok(member_list.removed.clone())
     }
 
-    /// Waits for removed members to exit. Skips those that know no current member, since they cannot be notified.
+    /// Waits for removed members to exit. Skips any whose known peers are all removed too: nobody can notify it.
     fn wait_for_removed_members_to_exit(
         &mut self,
         members: &[u64],

@@ -43,7 +43,7 @@ use crate::version::Version;
 
 const CLUSTER_ID: u64 = 0x51;
 const LOG_DIRECTORY: &str = "/log";
-/// Prefix of storage errors that a restart cannot repair.
+/// Message prefix of the storage errors that a restart cannot repair.
 const OPEN_FAILED: &str = "cannot open the storage";
 /// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
@@ -55,7 +55,7 @@ const SNAPSHOT_ENTRIES: std::ops::RangeInclusive<u64> = 40..=400;
 /// builds a snapshot, and has to send the snapshot that it received.
 const JOINER_SNAPSHOT_ENTRIES: u64 = 1_000;
 const CATCHUP_ENTRIES: u64 = 20;
-/// After this many entries, an initial member has purged the log entries that a stopped follower needs.
+/// How many entries to append so that an initial member purges the part of its log that a stopped follower needs.
 pub(crate) const ENTRIES_UNTIL_PURGED: u64 = *SNAPSHOT_ENTRIES.end() + 3 * CATCHUP_ENTRIES;
 const SEGMENT_BYTES: u64 = 32 * 1024;
 /// Maximum latency of a healthy disk, in milliseconds.

@@ -93,7 +93,7 @@ impl Stores {
         Self { sessions: sessions.collect(), _members: members, _dir: Some(dir) }
     }
 
-    /// Runs each `caller: command` line on all stores. The responses must match, and end with any `=> suffix`.
+    /// Runs each `caller: command` line on all stores. The responses must match, and end with the text after `=>`, if any.
     async fn run(&mut self, script: &str) {
         let mut problems = String::new();
         for line in script.lines().map(str::trim) {
@@ -557,7 +557,7 @@ async fn a_member_with_only_the_public_key_verifies_tokens() {
     let mut signing_stores = Stores::start(&[&sign_flag]).await;
     signing_stores.run(AUTH_SETUP).await;
     let mut verifying_stores = Stores::start(&[&verify_flag]).await;
-    // Logins fail without a private key, and must fail in the same way.
+    // Logins fail without a private key. Both servers must return the same error.
     verifying_stores.run(AUTH_SETUP).await;
     let tokens = signing_stores.sessions[0].tokens.clone();
     for session in &mut verifying_stores.sessions {

@@ -271,7 +271,7 @@ fn lock_script(users: &[&str], root: &str) -> String {
     script
 }
 
-/// Builds the user and role script. Inserts the script line `login` before each of `root`'s commands, because auth
+/// Builds the script of user and role commands. Inserts the script line `login` before each of `root`'s commands, because auth
 /// changes make JWTs stale.
 fn auth_script(users: &[&str], root: &str, login: &str) -> String {
     let mut script = String::new();
