@@ -170,10 +170,12 @@ pub async fn reconcile_backup_once(
     let api: Api<MetaStoreBackup> = context.api(&namespace);
     let clusters: Api<MetaStoreCluster> = context.api(&namespace);
     let outcome = backup.annotations().get(names::OUTCOME_ANNOTATION);
-    let recreated = || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
+    let status_from_annotation =
+        || recreated_backup_status(outcome?, &namespace, &name, Timestamp::now());
     // Ignore the CRD's default status, which has an `observedGeneration` of -1.
-    let persisted = backup.status.clone().filter(|status| status.observed_generation != Some(-1));
-    let status = persisted.or_else(recreated).unwrap_or_default();
+    let stored_status =
+        backup.status.clone().filter(|status| status.observed_generation != Some(-1));
+    let status = stored_status.or_else(status_from_annotation).unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
     let awaited_purpose = awaited_job(&status, is_expired);

@@ -256,14 +256,15 @@ pub fn missing_field(
 /// Discovers whether cert-manager and the Prometheus Operator are installed. If a discovery request fails, the value
 /// from `previous` is kept, because the failure does not mean that the API was removed.
 pub async fn capabilities(client: &Client, previous: Capabilities) -> Capabilities {
-    let has = async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
-        Ok(list) => !list.resources.is_empty(),
-        Err(kube::Error::Api(status)) if status.code == 404 => false,
-        Err(_) => previous,
-    };
+    let is_api_served =
+        async |api: &str, previous: bool| match client.list_api_group_resources(api).await {
+            Ok(list) => !list.resources.is_empty(),
+            Err(kube::Error::Api(status)) if status.code == 404 => false,
+            Err(_) => previous,
+        };
     Capabilities {
-        cert_manager: has("cert-manager.io/v1", previous.cert_manager).await,
-        prometheus: has("monitoring.coreos.com/v1", previous.prometheus).await,
+        cert_manager: is_api_served("cert-manager.io/v1", previous.cert_manager).await,
+        prometheus: is_api_served("monitoring.coreos.com/v1", previous.prometheus).await,
     }
 }
 

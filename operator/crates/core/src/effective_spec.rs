@@ -98,46 +98,48 @@ impl EffectiveSpec {
         now: Timestamp,
     ) -> Option<((String, String), Self)> {
         let identity = spec_context.identity.as_ref()?;
-        let good = good_spec(identity)?;
+        let rollback_spec = good_spec(identity)?;
         let is_operator_change = identity.good_spec.as_ref() == Some(&observed.serialized_spec);
         // Do not retry a failed template during a restore, because it could take down the cluster's only member.
         let may_retry = is_operator_change && identity.restore.is_none();
-        let should_retry = |bad: &BadTemplate| may_retry && bad.is_retry_due(now);
-        let bad = identity.bad_template.as_ref();
-        let bad = bad.filter(|bad| bad.matches_desired(observed) && !should_retry(bad));
+        let should_retry = |bad_template: &BadTemplate| may_retry && bad_template.is_retry_due(now);
+        let bad_template = identity.bad_template.as_ref();
+        let bad_template = bad_template
+            .filter(|template| template.matches_desired(observed) && !should_retry(template));
         let why = spec_rejection(&self.spec, observed).or_else(|| {
             let reason = if is_operator_change {
                 reasons::OPERATOR_ROLLED_BACK
             } else {
                 reasons::ROLLED_BACK
             };
-            Some((reason.to_owned(), bad?.message.clone()))
+            Some((reason.to_owned(), bad_template?.message.clone()))
         })?;
         // The only permitted change to `bootstrap` is removing `restore`. Any other difference means that the last
         // known good spec belongs to an earlier MetaStoreCluster of the same name.
-        let drops_restore = good.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
-        if good.bootstrap != self.spec.bootstrap && !drops_restore {
+        let drops_restore =
+            rollback_spec.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
+        if rollback_spec.bootstrap != self.spec.bootstrap && !drops_restore {
             return None;
         }
         // These fields do not affect the member template, so they always apply immediately.
-        let mut good = ClusterSpec {
+        let mut rollback_spec = ClusterSpec {
             paused: self.spec.paused,
             hibernated: self.spec.hibernated,
             deletion: self.spec.deletion.clone(),
             recovery: self.spec.recovery.clone(),
             history: self.spec.history.clone(),
-            ..good
+            ..rollback_spec
         };
-        good.storage.retain = self.spec.storage.retain.clone();
+        rollback_spec.storage.retain = self.spec.storage.retain.clone();
         // Rolling back must not disable authentication. If no member responds, assume that it is enabled.
-        if !good.auth.enabled && observed.is_auth_enabled != Some(false) {
-            good.auth = self.spec.auth.clone();
+        if !rollback_spec.auth.enabled && observed.is_auth_enabled != Some(false) {
+            rollback_spec.auth = self.spec.auth.clone();
         }
-        let good = Self {
+        let rollback_spec = Self {
             good_template: identity.good_template.clone(),
-            ..Self::new(&good, spec_context)
+            ..Self::new(&rollback_spec, spec_context)
         };
-        Some((why, good))
+        Some((why, rollback_spec))
     }
 }
 

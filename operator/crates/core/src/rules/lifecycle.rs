@@ -72,7 +72,7 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let reset_hash = format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{}", observed.root_secret_version);
     let mut members = observed.members.iter();
-    let restarted = members.find(|member| member.template_hash == reset_hash);
+    let restarting_member = members.find(|member| member.template_hash == reset_hash);
     // While a single-member cluster is restarting, logins fail with connection errors, so assume that the operator is
     // still locked out.
     let is_starting = |member: &MemberObservation| {
@@ -84,13 +84,15 @@ pub(crate) fn reset_root_password(context: &Context<'_>) -> Option<Step> {
     // still counts as a lockout, except during a live migration, where the source cluster controls the passwords.
     let is_locked_out = observed.login == LoginState::Rejected
         && (observed.member_list.is_none() || !observed.is_mirroring());
-    if !(is_locked_out || observed.member_list.is_none() && restarted.is_some_and(is_starting)) {
+    if !(is_locked_out
+        || observed.member_list.is_none() && restarting_member.is_some_and(is_starting))
+    {
         return None;
     }
-    let step = if let Some(restarted) = restarted {
+    let step = if let Some(restarting_member) = restarting_member {
         let why = format!(
             "the members reject all logins: {} is restarting to reset the root password from its Secret",
-            restarted.name
+            restarting_member.name
         );
         Step::hold(Scope::Cluster, why)
     } else if observed.members.iter().any(|member| is_repairing(context, member)) {
