@@ -27,7 +27,7 @@ fn root() -> PathBuf {
 
 /// Returns all files under `dir`, relative to the root. Skips build output, installed packages and hidden directories.
 fn files_under(dir: &str) -> Vec<PathBuf> {
-    const SKIPPED: &[&str] = &["target", "node_modules", "bench-results"];
+    const SKIPPED_DIRS: &[&str] = &["target", "node_modules", "bench-results"];
     let mut found = Vec::new();
     let mut dirs = vec![root().join(dir)];
     while let Some(dir) = dirs.pop() {
@@ -35,7 +35,7 @@ fn files_under(dir: &str) -> Vec<PathBuf> {
             let path = entry.expect("a readable entry").path();
             let name = path.file_name().expect("entries have names").to_string_lossy().into_owned();
             if path.is_dir() {
-                if !name.starts_with('.') && !SKIPPED.contains(&name.as_str()) {
+                if !name.starts_with('.') && !SKIPPED_DIRS.contains(&name.as_str()) {
                     dirs.push(path);
                 }
             } else if name != ".git" {
@@ -168,14 +168,14 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
         .iter()
         .map(|package| {
             let name = package["name"].as_str().expect("packages have names").to_owned();
-            let uses = package["dependencies"]
+            let crate_dependencies = package["dependencies"]
                 .as_array()
                 .expect("a list of dependencies")
                 .iter()
                 .filter(|dependency| dependency["kind"] != "dev")
                 .map(|dependency| dependency["name"].as_str().expect("a name").to_owned())
                 .collect();
-            (name, uses)
+            (name, crate_dependencies)
         })
         .collect()
 }
@@ -184,7 +184,7 @@ fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
 fn crate_dependencies_follow_the_layers() {
     let allowed: BTreeMap<_, _> = ALLOWED_DEPENDENCIES.iter().copied().collect();
     let mut problems = Vec::new();
-    for (name, uses) in dependencies() {
+    for (name, crate_dependencies) in dependencies() {
         if name == TEST_CRATE {
             continue;
         }
@@ -192,11 +192,11 @@ fn crate_dependencies_follow_the_layers() {
             problems.push(format!("{name} has no entry in ALLOWED_DEPENDENCIES"));
             continue;
         };
-        for used in &uses {
-            if let Some(used) = used.strip_prefix("metastore-")
-                && !allowed.split_whitespace().any(|allowed| allowed == used)
+        for dependency in &crate_dependencies {
+            if let Some(dependency) = dependency.strip_prefix("metastore-")
+                && !allowed.split_whitespace().any(|allowed| allowed == dependency)
             {
-                problems.push(format!("{name} uses metastore-{used}"));
+                problems.push(format!("{name} uses metastore-{dependency}"));
             }
         }
     }
@@ -241,7 +241,9 @@ fn only_consensus_depends_on_openraft() {
     let problems: Vec<_> = dependencies()
         .into_iter()
         .filter(|(name, _)| name != "metastore-consensus" && name != TEST_CRATE)
-        .filter(|(_, uses)| uses.iter().any(|used| used.starts_with("openraft")))
+        .filter(|(_, crate_dependencies)| {
+            crate_dependencies.iter().any(|dependency| dependency.starts_with("openraft"))
+        })
         .map(|(name, _)| name)
         .collect();
     assert_no_violations(
@@ -264,13 +266,13 @@ fn deterministic_crates_have_no_clock_thread_socket_or_randomness() {
         "std::env::var",
     ];
     let mut problems = Vec::new();
-    for (name, uses) in dependencies() {
+    for (name, crate_dependencies) in dependencies() {
         if !DETERMINISTIC_CRATES.contains(&name.as_str()) {
             continue;
         }
-        for used in ["tokio", "rand", "openraft", "tonic", "rocksdb"] {
-            if uses.contains(used) {
-                problems.push(format!("{name} depends on {used}"));
+        for dependency in ["tokio", "rand", "openraft", "tonic", "rocksdb"] {
+            if crate_dependencies.contains(dependency) {
+                problems.push(format!("{name} depends on {dependency}"));
             }
         }
         let dir = match name.strip_prefix("metastore-operator-") {
@@ -543,13 +545,13 @@ fn links_in_documents_resolve() {
                 continue;
             }
             let (file, anchor) = target.split_once('#').unwrap_or((target, ""));
-            let linked = match file {
+            let linked_file = match file {
                 "" => path.clone(),
                 file => path.parent().unwrap_or(Path::new("")).join(file),
             };
-            if !root().join(&linked).exists() {
+            if !root().join(&linked_file).exists() {
                 problems.push(format!("{}: {target}", path.display()));
-            } else if !anchor.is_empty() && !anchors(&read(&linked)).contains(anchor) {
+            } else if !anchor.is_empty() && !anchors(&read(&linked_file)).contains(anchor) {
                 problems.push(format!("{}: no heading for {target}", path.display()));
             }
         }
@@ -591,8 +593,8 @@ fn without_code(text: &str) -> String {
         if line.trim_start().starts_with("```") {
             in_fence = !in_fence;
         } else if !in_fence {
-            let plain: Vec<_> = line.split('`').step_by(2).collect();
-            result.push_str(&plain.join("`"));
+            let prose: Vec<_> = line.split('`').step_by(2).collect();
+            result.push_str(&prose.join("`"));
         }
         result.push('\n');
     }
@@ -629,11 +631,11 @@ fn limitations_list_every_unsupported_option() {
     let problems: Vec<_> = OPTIONS
         .iter()
         .filter_map(|option| match option.status {
-            Status::Unsupported(missing) => Some((option.name, missing)),
+            Status::Unsupported(feature) => Some((option.name, feature)),
             Status::Supported | Status::Ignored(_) => None,
         })
-        .filter(|(_, missing)| !page.contains(&missing.to_lowercase()))
-        .map(|(name, missing)| format!("--{name}: {missing}"))
+        .filter(|(_, feature)| !page.contains(&feature.to_lowercase()))
+        .map(|(name, feature)| format!("--{name}: {feature}"))
         .collect();
     assert_no_violations(
         &problems,

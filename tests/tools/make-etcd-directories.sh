@@ -19,7 +19,7 @@ output_dir=$here/../tests/members/snapshot/older-etcd
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/older-etcd
 etcdctl=$("$here/install.sh" | tail -1)/etcdctl
 work=$(mktemp -d)
-declare -A running=()
+declare -A member_pids=()
 trap 'kill_all; rm -rf "$work"' EXIT
 
 say() { echo "make-etcd-directories.sh: $*" >&2; }
@@ -52,11 +52,11 @@ build_binaries() {
   done
 }
 
-# Members. Member N has the client port base+2N and the peer port base+2N+1.
+# Members. Member N has the client port base_port+2N and the peer port base_port+2N+1.
 # `ctl` talks to the member whose number is in $target.
 
-client_url() { echo "http://127.0.0.1:$((base + 2 * $1))"; }
-default_peer_url() { echo "http://127.0.0.1:$((base + 2 * $1 + 1))"; }
+client_url() { echo "http://127.0.0.1:$((base_port + 2 * $1))"; }
+default_peer_url() { echo "http://127.0.0.1:$((base_port + 2 * $1 + 1))"; }
 ctl() { "$etcdctl" --endpoints="$(client_url "${target:-0}")" "$@"; }
 
 # start MINOR NUMBER CLUSTER STATE FLAG...: starts a member.
@@ -66,22 +66,22 @@ start() {
     --listen-client-urls="$(client_url "$number")" --advertise-client-urls="$(client_url "$number")" \
     --listen-peer-urls="$peer" --initial-advertise-peer-urls="$peer" \
     --initial-cluster="$3" --initial-cluster-state="$4" "${@:5}" >>"$work/m$number.log" 2>&1 &
-  running[$number]=$!
+  member_pids[$number]=$!
 }
 
 # stop SIGNAL NUMBER...: stops members.
 stop() {
   local number
   for number in "${@:2}"; do
-    kill "-$1" "${running[$number]}" 2>/dev/null || true
+    kill "-$1" "${member_pids[$number]}" 2>/dev/null || true
   done
   for number in "${@:2}"; do
-    wait "${running[$number]}" 2>/dev/null || true
-    unset "running[$number]"
+    wait "${member_pids[$number]}" 2>/dev/null || true
+    unset "member_pids[$number]"
   done
 }
 
-kill_all() { [[ ${#running[@]} == 0 ]] || stop KILL "${!running[@]}"; }
+kill_all() { [[ ${#member_pids[@]} == 0 ]] || stop KILL "${!member_pids[@]}"; }
 
 # retry COMMAND...: retries the command for up to 30 seconds.
 retry() {
@@ -141,7 +141,7 @@ join() {
   wait_for_health "$2"
 }
 
-# Fixtures. Each function leaves the killed members' directories in $data, and the member numbers in `numbers`.
+# Fixtures. Each function leaves the killed members' directories in $data, and their numbers in `member_numbers`.
 
 # Three members that were killed as soon as they were ready. Their databases are still empty.
 first_start() {
@@ -150,7 +150,7 @@ first_start() {
   wait_for_health 0 1 2
   ctl put early bird >/dev/null
   stop KILL 0 1 2
-  numbers=(0 1 2)
+  member_numbers=(0 1 2)
 }
 
 # A cluster that grew by promoting learners, lost its first member, changed a URL, and was killed under load.
@@ -186,7 +186,7 @@ lifecycle() {
   sleep 0.5
   stop KILL 1 2 3
   wait "$load_pid"
-  numbers=(1 2 3)
+  member_numbers=(1 2 3)
 }
 
 # A member that was restored from a snapshot of another cluster, and has served a write since.
@@ -206,7 +206,7 @@ restored() {
   wait_for_health 2
   ctl put after restore >/dev/null
   stop KILL 2
-  numbers=(2)
+  member_numbers=(2)
 }
 
 # A 3.4 cluster that was upgraded to 3.5 and then 3.6, with a new member joining each time.
@@ -216,7 +216,7 @@ upgraded() {
   wait_for_health 0
   write_test_data
   for minor in 3.5 3.6; do
-    stop TERM "${!running[@]}"
+    stop TERM "${!member_pids[@]}"
     for ((number = 0; number <= newest; number++)); do
       start "$minor" "$number" "$(initial_cluster 0)" existing --snapshot-count=15
     done
@@ -227,7 +227,7 @@ upgraded() {
     join "$minor" "$newest" "$(initial_cluster $(seq 0 "$newest"))" --snapshot-count=15
   done
   stop KILL 0 1 2
-  numbers=(0 1 2)
+  member_numbers=(0 1 2)
 }
 
 has_version() { curl --silent "$(client_url 0)/version" | grep -q "\"etcdcluster\":\"$1"; }
@@ -239,15 +239,15 @@ record_responses() {
   data=$work/copy
   rm -rf "$data"
   cp -r "$original" "$data"
-  for number in "${numbers[@]}"; do
+  for number in "${member_numbers[@]}"; do
     if [[ $fixture == lifecycle-* && $number == 3 ]]; then
       peer_url=$(default_peer_url 0) start "$1" 3 "$(initial_cluster 3)" existing
     else
       start "$1" "$number" "$(initial_cluster "$number")" existing
     fi
   done
-  wait_for_health "${numbers[@]}"
-  target=${numbers[0]}
+  wait_for_health "${member_numbers[@]}"
+  target=${member_numbers[0]}
   mkdir "$original/expected"
   ctl member list -w json >"$original/expected/members.json"
   ctl endpoint hashkv -w json >"$original/expected/hash.json"
@@ -261,9 +261,9 @@ record_responses() {
 
 # create_fixture FIXTURE FUNCTION MINOR BASE-PORT [FINAL-MINOR]
 create_fixture() {
-  [[ ${#wanted[@]} == 0 || " ${wanted[*]} " == *" $1 "* ]] || return 0
+  [[ ${#requested_fixtures[@]} == 0 || " ${requested_fixtures[*]} " == *" $1 "* ]] || return 0
   say "creating $1"
-  fixture=$1 base=$4 data=$work/$1 target=0 numbers=()
+  fixture=$1 base_port=$4 data=$work/$1 target=0 member_numbers=()
   mkdir "$data"
   "$2" "$3"
   record_responses "${5:-$3}"
@@ -275,7 +275,7 @@ create_fixture() {
     gzip -9 >"$output_dir/$1.tar.gz"
 }
 
-wanted=("$@")
+requested_fixtures=("$@")
 build_binaries
 mkdir -p "$output_dir"
 port=32100

@@ -53,14 +53,14 @@ async fn systemd_is_notified_when_a_member_is_ready() {
         for binary in [Binary::Etcd, server_under_test()] {
             let dir = tempfile::tempdir().unwrap();
             let path = dir.path().join("notify");
-            let daemon = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
-            daemon.set_read_timeout(Some(scaled_timeout(Duration::from_secs(10)))).unwrap();
+            let notify_socket = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+            notify_socket.set_read_timeout(Some(scaled_timeout(Duration::from_secs(10)))).unwrap();
             let member = MemberBuilder::new(binary)
                 .env("NOTIFY_SOCKET", path.to_str().unwrap())
                 .start()
                 .await;
             let mut message = [0; 100];
-            let length = daemon.recv(&mut message).unwrap();
+            let length = notify_socket.recv(&mut message).unwrap();
             assert_eq!(&message[..length], b"READY=1", "{binary:?}");
             drop(member);
         }
@@ -156,8 +156,8 @@ async fn a_resumed_leader_serves_no_stale_reads() {
             load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
             let leader = cluster.leader().await;
             cluster.members[leader].pause();
-            let (other, _) = cluster.leader_except(Some(leader)).await;
-            assert_ne!(other, leader);
+            let (new_leader, _) = cluster.leader_except(Some(leader)).await;
+            assert_ne!(new_leader, leader);
             load.wait_for_progress(PROGRESS_WRITES, "writes resume").await;
             cluster.members[leader].resume();
         }
@@ -192,9 +192,9 @@ fn assert_graceful_exit(status: std::process::ExitStatus) {
 }
 
 /// Returns the time from `since` until a member other than `old` is the leader.
-async fn time_to_new_leader(cluster: &Cluster, old: usize, since: Instant) -> Duration {
-    let (leader, _) = cluster.leader_except(Some(old)).await;
-    assert_ne!(leader, old);
+async fn time_to_new_leader(cluster: &Cluster, old_leader: usize, since: Instant) -> Duration {
+    let (leader, _) = cluster.leader_except(Some(old_leader)).await;
+    assert_ne!(leader, old_leader);
     since.elapsed()
 }
 
@@ -271,7 +271,8 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let mut watch = client.watch.clone().watch(request).await.unwrap().into_inner();
         assert!(watch.message().await.unwrap().unwrap().created);
 
-        let lost_ids = [member_id(&cluster.members[1]).await, member_id(&cluster.members[2]).await];
+        let killed_ids =
+            [member_id(&cluster.members[1]).await, member_id(&cluster.members[2]).await];
         cluster.members[1].kill();
         cluster.members[2].kill();
         let quorum_lost_at = Instant::now();
@@ -323,19 +324,19 @@ async fn without_quorum_only_serializable_reads_succeed() {
         let status = membership.member_promote(promotion).await.unwrap_err();
         assert_eq!(status.message(), "etcdserver: no leader");
         // Other membership changes have no server-side timeout: they block until the client gives up.
-        let removal = pb::MemberRemoveRequest { id: lost_ids[0] };
+        let removal = pb::MemberRemoveRequest { id: killed_ids[0] };
         let update = pb::MemberUpdateRequest {
-            id: lost_ids[1],
+            id: killed_ids[1],
             peer_ur_ls: vec!["http://127.0.0.1:1".to_owned()],
         };
         let mut second_client = client.cluster.clone();
-        let wait = Duration::from_millis(8500);
-        let (removed, updated) = tokio::join!(
-            tokio::time::timeout(wait, second_client.member_remove(removal)),
-            tokio::time::timeout(wait, membership.member_update(update)),
+        let client_timeout = Duration::from_millis(8500);
+        let (remove_result, update_result) = tokio::join!(
+            tokio::time::timeout(client_timeout, second_client.member_remove(removal)),
+            tokio::time::timeout(client_timeout, membership.member_update(update)),
         );
-        assert!(removed.is_err(), "unexpected response: {removed:?}");
-        assert!(updated.is_err(), "unexpected response: {updated:?}");
+        assert!(remove_result.is_err(), "unexpected response: {remove_result:?}");
+        assert!(update_result.is_err(), "unexpected response: {update_result:?}");
         eprintln!("without quorum for {:?}", quorum_lost_at.elapsed());
 
         cluster.restart_all().await;
@@ -405,12 +406,12 @@ async fn slow_watchers_use_bounded_memory() {
                 pb::WatchCreateRequest { key: "big".into(), prev_kv: true, ..Default::default() };
             streams.push(start_watch(&member.client(), create).await);
         }
-        let before = resident_bytes(&member);
+        let rss_before = resident_bytes(&member);
         for number in 0..WRITES {
             let value = vec![u8::try_from(number % 251).unwrap(); VALUE_BYTES];
             client.put("big", value).await.unwrap();
         }
-        let growth = resident_bytes(&member).saturating_sub(before);
+        let growth = resident_bytes(&member).saturating_sub(rss_before);
         eprintln!(
             "{WATCHERS} slow watchers, {} MB written: grew by {} MB",
             VALUE_BYTES * WRITES / 1_000_000,

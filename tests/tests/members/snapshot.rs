@@ -99,14 +99,14 @@ async fn fill_and_save(member: &Member, dir: &TestDir) -> (PathBuf, StoreSummary
 /// Runs `snapshot restore` with etcdutl or metastoreutl, for the single-member cluster that `builder` describes.
 fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extra_flags: &[&str]) {
     let name = builder.member_name();
-    let peer = builder.peer_url();
+    let peer_url = builder.peer_url();
     let mut arguments = vec![
         "snapshot".to_owned(),
         "restore".to_owned(),
         to_str(file).to_owned(),
         format!("--name={name}"),
-        format!("--initial-cluster={name}={peer}"),
-        format!("--initial-advertise-peer-urls={peer}"),
+        format!("--initial-cluster={name}={peer_url}"),
+        format!("--initial-advertise-peer-urls={peer_url}"),
         "--initial-cluster-token=restored".to_owned(),
         format!("--data-dir={}", to_str(dir)),
     ];
@@ -168,9 +168,9 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             assert_eq!(status["version"], "3.7.0", "{engine}: {status}");
 
             let builder = MemberBuilder::new(Binary::Etcd);
-            let data = dir.path("etcd");
-            restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-            let etcd = builder.data_dir(&data).start().await;
+            let data_dir = dir.path("etcd");
+            restore(&tool("etcdutl"), &file, &builder, &data_dir, &[]);
+            let etcd = builder.data_dir(&data_dir).start().await;
             assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
             etcd.client().put("after", "restore").await.unwrap();
             ours.assert_log_is_clean();
@@ -186,12 +186,12 @@ async fn backup_example_script_succeeds() {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         ours.client().put("greeting", "hello").await.unwrap();
-        let binaries = metastoreutl().parent().unwrap().to_owned();
+        let bin_dir = metastoreutl().parent().unwrap().to_owned();
         let example = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/backup.sh");
         let output = Command::new("bash")
             .arg(&example)
             .env("ETCDCTL_ENDPOINTS", ours.endpoint())
-            .env("PATH", format!("{}:{}", binaries.display(), std::env::var("PATH").unwrap()))
+            .env("PATH", format!("{}:{}", bin_dir.display(), std::env::var("PATH").unwrap()))
             .current_dir(dir.dir.path())
             .output()
             .unwrap();
@@ -218,9 +218,9 @@ async fn an_empty_store_can_be_saved_and_restored() {
             let file = dir.path("ours.db");
             save(&ours, &file);
             let builder = MemberBuilder::new(Binary::Etcd);
-            let data = dir.path("etcd");
-            restore(&tool("etcdutl"), &file, &builder, &data, &[]);
-            let etcd = builder.data_dir(&data).start().await;
+            let data_dir = dir.path("etcd");
+            restore(&tool("etcdutl"), &file, &builder, &data_dir, &[]);
+            let etcd = builder.data_dir(&data_dir).start().await;
             assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
         }
     })

@@ -146,7 +146,7 @@ async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientC
         let _ = stream.read_to_end(&mut response).await;
         Ok(String::from_utf8_lossy(&response).into_owned())
     }
-    let work = async {
+    let attempt = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         match tls {
             None => exchange(stream, request).await,
@@ -159,7 +159,7 @@ async fn send_http(address: &str, request: &str, tls: Option<Arc<rustls::ClientC
             }
         }
     };
-    match tokio::time::timeout(scaled_timeout(TIMEOUT), work).await {
+    match tokio::time::timeout(scaled_timeout(TIMEOUT), attempt).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => format!("error: {error}"),
         Err(_) => "error: no response".to_owned(),
@@ -181,37 +181,37 @@ async fn only_clients_with_a_valid_certificate_are_served() {
     wait_for_log(&member, &["serving client traffic securely", "grpc+http"]).await;
     let endpoint = member.endpoint();
     let ca = certificates.ca.as_path();
-    let good = certificates.client("alice");
+    let valid_cert = certificates.client("alice");
 
-    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&good), "put colour blue"));
-    let got = etcdctl(&endpoint, Some(ca), Some(&good), "get colour");
-    assert_eq!(combined_output(&got), "colour\nblue\n");
+    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&valid_cert), "put colour blue"));
+    let output = etcdctl(&endpoint, Some(ca), Some(&valid_cert), "get colour");
+    assert_eq!(combined_output(&output), "colour\nblue\n");
 
-    let untrusted = TestCa::new("untrusted CA");
-    let unknown = untrusted.issue(dir, "unknown", request("eve"));
+    let untrusted_ca = TestCa::new("untrusted CA");
+    let untrusted_cert = untrusted_ca.issue(dir, "unknown", request("eve"));
     let expired = certificates.issuer.issue(dir, "expired", request("old").expired());
     let revoked = certificates.issuer.issue(dir, "revoked", request("lost").serial(0x1234));
     let wrong_usage =
         certificates.issuer.issue(dir, "wrong-use", request("server").server_auth_only());
     for (identity, reason) in [
         (None, "tls: client didn't provide a certificate"),
-        (Some(&unknown), "signed by unknown authority"),
+        (Some(&untrusted_cert), "signed by unknown authority"),
         (Some(&expired), "certificate has expired or is not yet valid"),
         (Some(&wrong_usage), "certificate specifies an incompatible key usage"),
         (Some(&revoked), "transport: certificate serial 1234 revoked"),
     ] {
-        let rejected = etcdctl(&endpoint, Some(ca), identity, "get colour");
-        assert!(!rejected.status.success(), "{reason}: {}", combined_output(&rejected));
+        let failure = etcdctl(&endpoint, Some(ca), identity, "get colour");
+        assert!(!failure.status.success(), "{reason}: {}", combined_output(&failure));
         wait_for_log(&member, &[CLIENT_REJECTED, "remote-addr", reason]).await;
     }
 
     // The client rejects a server certificate that its CA has not signed.
-    let other_ca = untrusted.write(&dir.join("other-ca.pem"));
-    let rejected = etcdctl(&endpoint, Some(&other_ca), Some(&good), "get colour");
-    assert!(!rejected.status.success());
+    let other_ca = untrusted_ca.write(&dir.join("other-ca.pem"));
+    let failure = etcdctl(&endpoint, Some(&other_ca), Some(&valid_cert), "get colour");
+    assert!(!failure.status.success());
     // Plaintext on a TLS port.
-    let plain = format!("http://{}", member.address());
-    assert!(!etcdctl(&plain, None, None, "get colour").status.success());
+    let plaintext_url = format!("http://{}", member.address());
+    assert!(!etcdctl(&plaintext_url, None, None, "get colour").status.success());
     wait_for_log(
         &member,
         &[CLIENT_REJECTED, "tls: first record does not look like a TLS handshake"],
@@ -220,15 +220,15 @@ async fn only_clients_with_a_valid_certificate_are_served() {
 
     // The CRL is reloaded, so both new and withdrawn revocations take effect.
     let serial = 0x77;
-    let later = certificates.issuer.issue(dir, "later", request("later").serial(serial));
-    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&later), "get colour"));
+    let revoked_later = certificates.issuer.issue(dir, "later", request("later").serial(serial));
+    assert_ok(&etcdctl(&endpoint, Some(ca), Some(&revoked_later), "get colour"));
     replace(&crl, &certificates.issuer.crl(&[serial]));
-    let rejected = etcdctl(&endpoint, Some(ca), Some(&later), "get colour");
-    assert!(!rejected.status.success());
+    let failure = etcdctl(&endpoint, Some(ca), Some(&revoked_later), "get colour");
+    assert!(!failure.status.success());
     assert_ok(&etcdctl(&endpoint, Some(ca), Some(&revoked), "get colour"));
 
     // The same port also serves HTTP/1.1 to a verified client.
-    let tls = client_config(&[certificates.issuer.pem()], Some(&good));
+    let tls = client_config(&[certificates.issuer.pem()], Some(&valid_cert));
     let version = http_get(&member.address(), "/version", Some(tls)).await;
     assert!(version.contains("\"etcdserver\""), "{version}");
 }
@@ -236,14 +236,14 @@ async fn only_clients_with_a_valid_certificate_are_served() {
 /// Returns the error that the client sees when a TLS 1.3 handshake with this configuration fails.
 async fn handshake_error(address: &str, config: Arc<rustls::ClientConfig>) -> String {
     use tokio::io::AsyncReadExt;
-    let work = async {
+    let attempt = async {
         let stream = tokio::net::TcpStream::connect(address).await?;
         let name = "127.0.0.1".try_into().unwrap();
         let mut stream = tokio_rustls::TlsConnector::from(config).connect(name, stream).await?;
         // In TLS 1.3, the server's alert arrives only after the client has finished its handshake.
         stream.read_u8().await
     };
-    match tokio::time::timeout(scaled_timeout(TIMEOUT), work).await {
+    match tokio::time::timeout(scaled_timeout(TIMEOUT), attempt).await {
         Ok(Ok(byte)) => format!("served, {byte}"),
         Ok(Err(error)) => error.to_string(),
         Err(_) => "no response".to_owned(),
@@ -324,9 +324,9 @@ async fn only_non_grpc_responses_have_a_date_header() {
             .header("te", "trailers");
         let version = http::Request::get(url("/version"));
         for (request, expected) in [(range, false), (version, true)] {
-            let found =
+            let has_date =
                 has_date_header(&member.address(), &config, request.body(()).unwrap()).await;
-            assert_eq!(found, expected, "{binary:?}");
+            assert_eq!(has_date, expected, "{binary:?}");
         }
     }
 }
@@ -369,8 +369,8 @@ async fn client_cert_allowed_hostname_is_enforced() {
     let allowed = certificates.for_hosts("allowed", &["b.example"]);
     assert_ok(&etcdctl(&member.endpoint(), ca, Some(&allowed), "get a"));
     let disallowed = certificates.for_hosts("disallowed", &["c.example"]);
-    let rejected = etcdctl(&member.endpoint(), ca, Some(&disallowed), "get a");
-    assert!(!rejected.status.success());
+    let output = etcdctl(&member.endpoint(), ca, Some(&disallowed), "get a");
+    assert!(!output.status.success());
     wait_for_log(&member, &[CLIENT_REJECTED, "client certificate authentication failed"]).await;
 }
 
@@ -409,12 +409,12 @@ impl Load {
     ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let successes = Arc::new(AtomicU64::new(0));
-        let (stopping, count) = (Arc::clone(&stop), Arc::clone(&successes));
+        let (should_stop, count) = (Arc::clone(&stop), Arc::clone(&successes));
         let task = tokio::spawn(async move {
             let long_lived = Client::tls(&address, tls_config());
-            while !stopping.load(Ordering::Relaxed) {
-                let fresh = Client::tls(&address, tls_config());
-                for client in [&fresh, &long_lived] {
+            while !should_stop.load(Ordering::Relaxed) {
+                let new_connection = Client::tls(&address, tls_config());
+                for client in [&new_connection, &long_lived] {
                     client
                         .put("load", count.load(Ordering::Relaxed).to_string())
                         .await
@@ -449,20 +449,21 @@ impl Load {
 async fn certificates_and_cas_rotate_under_load_without_failures() {
     let certificates = Certificates::new();
     let dir = certificates.path().to_owned();
-    let old = &certificates.issuer;
-    let new = TestCa::new("new CA");
+    let old_ca = &certificates.issuer;
+    let new_ca = TestCa::new("new CA");
     let old_client = certificates.client("old-client");
-    let new_client = new.issue(&dir, "new-client", request("new-client"));
+    let new_client = new_ca.issue(&dir, "new-client", request("new-client"));
     let member = certificates.mtls_member().start().await;
 
     // Selects the client certificate for new connections.
-    let uses_new = Arc::new(AtomicBool::new(false));
-    let trusted = [old.pem().to_owned(), new.pem().to_owned()];
+    let uses_new_cert = Arc::new(AtomicBool::new(false));
+    let trusted_pems = [old_ca.pem().to_owned(), new_ca.pem().to_owned()];
     let tls_config = {
-        let uses_new = Arc::clone(&uses_new);
+        let uses_new_cert = Arc::clone(&uses_new_cert);
         move || {
-            let identity = if uses_new.load(Ordering::Relaxed) { &new_client } else { &old_client };
-            client_config(&[&trusted[0], &trusted[1]], Some(identity))
+            let identity =
+                if uses_new_cert.load(Ordering::Relaxed) { &new_client } else { &old_client };
+            client_config(&[&trusted_pems[0], &trusted_pems[1]], Some(identity))
         }
     };
     let load = Load::start(member.address(), tls_config);
@@ -470,14 +471,14 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
 
     // Renew the certificate with the same CA. Then rotate the CA in the usual order: trust both CAs, reissue all
     // certificates, trust only the new CA.
-    old.issue(&dir, "server", request("second"));
+    old_ca.issue(&dir, "server", request("second"));
     load.wait_for_progress().await;
-    replace(&certificates.ca, format!("{}{}", old.pem(), new.pem()).as_bytes());
+    replace(&certificates.ca, format!("{}{}", old_ca.pem(), new_ca.pem()).as_bytes());
     load.wait_for_progress().await;
-    new.issue(&dir, "server", request("third"));
-    uses_new.store(true, Ordering::Relaxed);
+    new_ca.issue(&dir, "server", request("third"));
+    uses_new_cert.store(true, Ordering::Relaxed);
     load.wait_for_progress().await;
-    replace(&certificates.ca, new.pem().as_bytes());
+    replace(&certificates.ca, new_ca.pem().as_bytes());
     load.wait_for_progress().await;
     // With an invalid key file, the server keeps using the last valid pair.
     let key = std::fs::read(&certificates.server.key).unwrap();
@@ -490,9 +491,9 @@ async fn certificates_and_cas_rotate_under_load_without_failures() {
     // The old CA is no longer trusted.
     let old_client =
         CertPair { cert: dir.join("old-client.pem"), key: dir.join("old-client-key.pem") };
-    let config = client_config(&[new.pem()], Some(&old_client));
-    let rejected = Client::tls(&member.address(), config).put("a", "b").await;
-    assert!(rejected.is_err());
+    let config = client_config(&[new_ca.pem()], Some(&old_client));
+    let result = Client::tls(&member.address(), config).put("a", "b").await;
+    assert!(result.is_err());
 }
 
 #[tokio::test]

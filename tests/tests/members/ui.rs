@@ -158,7 +158,7 @@ impl Page {
     }
 
     /// Sends keystrokes to the page rather than to a field.
-    async fn press(&self, keys: &str) {
+    async fn type_shortcut(&self, keys: &str) {
         let body = self.client.find(Locator::Css("main")).await.unwrap();
         body.send_keys(keys).await.unwrap();
     }
@@ -171,13 +171,13 @@ impl Page {
         self.client.perform_actions(keyboard).await.unwrap();
     }
 
-    async fn run(&self, script: &str) -> serde_json::Value {
+    async fn run_script(&self, script: &str) -> serde_json::Value {
         self.client.execute(script, Vec::new()).await.unwrap()
     }
 
     async fn wait_for_result(&self, script: &str, expected: serde_json::Value) {
         eventually(&format!("{script} returns {expected}"), PAGE_TIMEOUT, || async {
-            let found = self.run(script).await;
+            let found = self.run_script(script).await;
             if found == expected { Ok(()) } else { Err(found.to_string()) }
         })
         .await;
@@ -201,13 +201,13 @@ impl Page {
     /// Asserts that no markup from a stored key or value was injected into the DOM.
     async fn assert_no_injection(&self) {
         let script = "return [document.querySelectorAll('img, iframe, object, body script').length, window.injected ?? null]";
-        let found = self.run(script).await;
+        let found = self.run_script(script).await;
         assert_eq!(found, json!([0, null]), "{}", self.text().await);
     }
 
     /// Returns the violations of WCAG 2.2 A and AA on the current page.
     async fn accessibility_violations(&self) -> serde_json::Value {
-        self.run(&accessibility_checker()).await;
+        self.run_script(&accessibility_checker()).await;
         let check = "const done = arguments[0];
             axe.run({runOnly: ['wcag2a', 'wcag2aa', 'wcag21a', 'wcag21aa', 'wcag22aa']}).then(({violations}) =>
                 done(violations.map(({id, nodes}) => `${id}: ${nodes[0].html}`)), (error) => done([String(error)]));";
@@ -228,7 +228,7 @@ impl Page {
             ("gm", "Download a snapshot"),
             ("go", "Entries behind"),
         ] {
-            self.press(keys).await;
+            self.type_shortcut(keys).await;
             self.wait_for_text(text).await;
             self.wait_for_result(
                 "return document.querySelector('#problem').textContent",
@@ -286,9 +286,9 @@ async fn the_overview_reports_down_members_with_advice() {
         page.wait_for_result(every_plot_has_lines, json!(true)).await;
         page.wait_for_text("(this member)").await;
         page.wait_for_text(&cluster.members[2].endpoint()).await;
-        let resources = r"return [...document.querySelectorAll('tbody tr')]
+        let rows_show_resource_usage = r"return [...document.querySelectorAll('tbody tr')]
             .map(({innerText}) => /\d %\t[\d.]+ [MG]iB\t\d+\.\d+\.\d+/.test(innerText))";
-        page.wait_for_result(resources, json!([true, true, true])).await;
+        page.wait_for_result(rows_show_resource_usage, json!([true, true, true])).await;
         page.visit_all_views().await;
 
         let name = cluster.members[1].builder().member_name().to_owned();
@@ -355,9 +355,9 @@ async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
         }
         page.wait_for_text("This member cannot reach a quorum.").await;
         page.wait_for_text("The other members may still be serving.").await;
-        let first_step = "return [...document.querySelectorAll('.steps li:first-child a')].map(({href}) => href)";
-        let others = [1, 2].map(|other| format!("{}/ui/", cluster.members[other].endpoint()));
-        page.wait_for_result(first_step, json!(others)).await;
+        let first_step_links = "return [...document.querySelectorAll('.steps li:first-child a')].map(({href}) => href)";
+        let peer_ui_urls = [1, 2].map(|other| format!("{}/ui/", cluster.members[other].endpoint()));
+        page.wait_for_result(first_step_links, json!(peer_ui_urls)).await;
         assert!(!page.text().await.contains("--force-new-cluster"));
         page.close().await;
     })
@@ -369,8 +369,9 @@ async fn a_partitioned_member_links_to_its_peers_before_suggesting_recovery() {
 async fn the_overview_is_served_before_the_member_has_joined() {
     run_browser_test(TEST_TIMEOUT, async {
         let builders = ["a", "b"].map(|name| MemberBuilder::new(Binary::MetaStore).name(name));
-        let all = builders.each_ref().map(|one| (one.member_name().to_owned(), one.peer_url()));
-        let [first, second] = builders.map(|builder| builder.initial_cluster(all.to_vec()));
+        let peers =
+            builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
+        let [first, second] = builders.map(|builder| builder.initial_cluster(peers.to_vec()));
         let first = first.client_tls().flag("--auto-tls").spawn();
         wait_for_log(&first, &["serving the web UI"]).await;
         let page = Page::open(&first.endpoint()).await;
@@ -413,7 +414,7 @@ async fn enable_auth(member: &Member) {
     auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
 }
 
-fn get_recent(member: &Member) -> serde_json::Value {
+fn get_recent_json(member: &Member) -> serde_json::Value {
     serde_json::from_str(&http::get(&member.address(), "/recent.json").text()).unwrap()
 }
 
@@ -422,12 +423,12 @@ async fn the_status_for_anonymous_clients_has_no_names_addresses_or_events() {
     metastore_tests::with_test_timeout(TEST_TIMEOUT, async {
         let cluster = Cluster::start(Binary::MetaStore, 2).await;
         let member = &cluster.members[0];
-        let private = ["127.0.0.1", "\"m0\"", " started"];
-        let before = get_recent(member).to_string();
-        assert!(private.iter().all(|text| before.contains(text)), "{before}");
+        let private_texts = ["127.0.0.1", "\"m0\"", " started"];
+        let before = get_recent_json(member).to_string();
+        assert!(private_texts.iter().all(|text| before.contains(text)), "{before}");
         enable_auth(member).await;
-        let recent = get_recent(member);
-        assert!(!private.iter().any(|text| recent.to_string().contains(text)), "{recent}");
+        let recent = get_recent_json(member);
+        assert!(!private_texts.iter().any(|text| recent.to_string().contains(text)), "{recent}");
         assert_eq!([&recent["is_anonymous"], &recent["is_admin"]], [true, false]);
         for other in recent["members"].as_array().unwrap() {
             assert_eq!(other["recent"].is_object(), other["id"] == recent["member"], "{recent}");
@@ -459,7 +460,7 @@ async fn a_member_that_is_not_ready_serves_only_the_web_ui() {
         let mut status = [0; 12];
         ui.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
-        assert!(get_recent(&cluster.members[0]).to_string().contains("\"is_ready\":false"));
+        assert!(get_recent_json(&cluster.members[0]).to_string().contains("\"is_ready\":false"));
         for stream in &mut pending {
             let read = tokio::time::timeout(Duration::from_millis(100), stream.read_u8()).await;
             assert!(read.is_err(), "{read:?}");
@@ -501,12 +502,12 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
 
         let mut maintenance =
             pb::maintenance_client::MaintenanceClient::new(client.channel.clone());
-        let corrupt = pb::AlarmRequest {
+        let corrupt_alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
             member_id: member.client().status().await.unwrap().header.unwrap().member_id,
             alarm: pb::AlarmType::Corrupt.into(),
         };
-        maintenance.alarm(corrupt).await.unwrap();
+        maintenance.alarm(corrupt_alarm).await.unwrap();
         page.wait_for_text("differs from the other members.").await;
 
         // A live migration blocks writes to its source cluster with a CORRUPT alarm for a nonexistent member ID.
@@ -609,7 +610,7 @@ async fn the_overview_reports_slow_disks_and_requests() {
         let builder = MemberBuilder::new(Binary::MetaStore);
         let member = builder.sync_delay(SYNC_DELAY).start().await;
         let client = member.client();
-        let writing = tokio::spawn(async move { while client.put("key", "a").await.is_ok() {} });
+        let writer = tokio::spawn(async move { while client.put("key", "a").await.is_ok() {} });
         let page = Page::open(&member.endpoint()).await;
         // The warning appears only after the disk has been slow for several metric samples.
         let headline = "The disk is slow: default.";
@@ -619,7 +620,7 @@ async fn the_overview_reports_slow_disks_and_requests() {
         })
         .await;
         page.wait_for_text("Also: Requests are slow: default.").await;
-        writing.abort();
+        writer.abort();
         page.close().await;
     })
     .await;
@@ -638,14 +639,14 @@ async fn the_overview_reports_a_lagging_member() {
         };
         let cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
-        let slow = (leader + 1) % 3;
-        cluster.relays[slow].set(Link::with_bandwidth(BYTES_PER_SECOND));
+        let lagging = (leader + 1) % 3;
+        cluster.relays[lagging].set(Link::with_bandwidth(BYTES_PER_SECOND));
         let page = Page::open(&cluster.members[leader].endpoint()).await;
         let client = cluster.members[leader].client();
         let value = "x".repeat(2000);
         // The warning needs a lag of 10,000 entries. The link carries about 12 entries per second, and on a busy
         // machine the lag grows slowly, so keep writing until the warning appears.
-        let warning = format!("Replication is lagging: m{slow}.");
+        let warning = format!("Replication is lagging: m{lagging}.");
         while !page.text().await.contains(&warning) {
             for _ in 0..5 {
                 let puts = (0..CLIENTS).map(|_| client.put("key", value.clone()));
@@ -680,18 +681,18 @@ async fn a_follower_runs_maintenance_on_other_members() {
     run_browser_test(TEST_TIMEOUT, async {
         let cluster = Cluster::start_with(Binary::MetaStore, 3, &STABLE_LEADER_FLAGS).await;
         let old_leader = cluster.leader().await;
-        let [local, next] = [1, 2].map(|distance| (old_leader + distance) % 3);
-        let page = Page::open(&cluster.members[local].endpoint()).await;
+        let [ui_member, new_leader] = [1, 2].map(|distance| (old_leader + distance) % 3);
+        let page = Page::open(&cluster.members[ui_member].endpoint()).await;
         page.click("Maintenance").await;
         page.click("Defragment …").await;
         page.select("member", "all, one at a time").await;
         page.submit(&[]).await;
         page.wait_for_text("Defragment a member: done").await;
         page.click("Transfer …").await;
-        page.select("target", &format!("m{next}")).await;
+        page.select("target", &format!("m{new_leader}")).await;
         page.submit(&[]).await;
         page.wait_for_text("Transfer leadership: done").await;
-        assert_eq!(cluster.leader().await, next);
+        assert_eq!(cluster.leader().await, new_leader);
         page.click("Overview").await;
         for member in 0..3 {
             page.wait_for_text(&format!("m{member} defragmented its store")).await;
@@ -713,8 +714,8 @@ async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
         lease,
         ..pb::PutRequest::default()
     };
-    let mut keys = client.kv;
-    keys.put(put).await.unwrap();
+    let mut kv = client.kv;
+    kv.put(put).await.unwrap();
 }
 
 /// A script that returns whether the user can leave the page without a warning.
@@ -734,7 +735,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         put_with_lease(&member, "/app/colour", "red\ngreen", 0xabc).await;
         put_with_lease(&member, "/app/colour", "red\nblue", 0xdef).await;
         let page = Page::open(&member.endpoint()).await;
-        page.press("gk").await;
+        page.type_shortcut("gk").await;
         page.wait_for_text("301 keys").await;
         // New keys and prefixes appear without a reload.
         client.put("/late/key", "x").await.unwrap();
@@ -743,8 +744,8 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click_list_item("/app/").await;
         page.wait_for_text("many").await;
         page.click("Show 100 more").await;
-        let focused = "return document.activeElement.id";
-        page.wait_for_result(focused, json!("/app/many/099")).await;
+        let focused_id = "return document.activeElement.id";
+        page.wait_for_result(focused_id, json!("/app/many/099")).await;
         page.click_list_item("/app/colour").await;
         page.wait_for_text("red\nblue").await;
         page.click("History").await;
@@ -752,8 +753,8 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click_on(Locator::Css("li:last-child summary")).await;
         // An expanded history entry stays expanded when the key changes.
         put_with_lease(&member, "/app/colour", "red\nviolet", 0xdef).await;
-        let versions = "return document.querySelectorAll('details').length";
-        page.wait_for_result(versions, json!(3)).await;
+        let version_count = "return document.querySelectorAll('details').length";
+        page.wait_for_result(version_count, json!(3)).await;
         page.click_on(Locator::Css(".history li:last-child button")).await;
         page.wait_for_text("This version had lease abc. The key keeps lease def.")
             .await;
@@ -764,14 +765,14 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().lease, 0xdef);
 
-        page.press("e").await;
-        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(true));
+        page.type_shortcut("e").await;
+        assert_eq!(page.run_script(UNLOADS_WITHOUT_WARNING).await, json!(true));
         page.fill("textarea", "yellow").await;
-        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(false));
+        assert_eq!(page.run_script(UNLOADS_WITHOUT_WARNING).await, json!(false));
         // The unsaved text survives navigating back and forward.
-        page.run("history.back()").await;
+        page.run_script("history.back()").await;
         page.wait_for_text("red\ngreen").await;
-        page.run("history.forward()").await;
+        page.run_script("history.forward()").await;
         page.click("Save").await;
         page.wait_for_text("yellow").await;
         page.wait_for_result(UNLOADS_WITHOUT_WARNING, json!(true)).await;
@@ -809,7 +810,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
             .await;
         page.wait_for_text("/app/colour already exists. Nothing was written.")
             .await;
-        assert_eq!(page.run(UNLOADS_WITHOUT_WARNING).await, json!(false));
+        assert_eq!(page.run_script(UNLOADS_WITHOUT_WARNING).await, json!(false));
         // The dialog keeps the typed value. This time the write is applied, but its response is lost.
         let lose_response = "const original = window.fetch;
             window.fetch = async (...request) => {
@@ -818,7 +819,7 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
                 window.fetch = original;
                 throw new TypeError('lost');
             };";
-        page.run(lose_response).await;
+        page.run_script(lose_response).await;
         page.submit(&[("key", r"C:\x41b")]).await;
         page.wait_for_text("fresh").await;
         let (found, _) = client.get(r"C:\x41b").await.unwrap();
@@ -831,9 +832,9 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
             client.put("counter", number.to_string()).await.unwrap();
         }
         page.navigate("#/keys?key=counter&show=history").await;
-        page.wait_for_result(versions, json!(12)).await;
+        page.wait_for_result(version_count, json!(12)).await;
         page.click("Show older versions").await;
-        page.wait_for_result(versions, json!(15)).await;
+        page.wait_for_result(version_count, json!(15)).await;
 
         // An unchanged key is not re-rendered, even if its mod revision is below the compact revision.
         let (_, revision) = client.get("/app/colour").await.unwrap();
@@ -841,12 +842,12 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.fill("[type=search]", "/app/many/00").await;
         page.click_list_item("/app/many/000").await;
         page.wait_for_result(shows_value, json!(true)).await;
-        page.run("document.querySelector('#edit').isMarked = true")
+        page.run_script("document.querySelector('#edit').isMarked = true")
             .await;
         client.put("/app/many/001x", "x").await.unwrap();
         page.wait_for_text("11 keys").await;
         let is_marked = "return document.querySelector('#edit').isMarked";
-        assert_eq!(page.run(is_marked).await, json!(true));
+        assert_eq!(page.run_script(is_marked).await, json!(true));
         page.close().await;
     })
     .await;
@@ -873,15 +874,15 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         let member = start_member(&[]).await;
         let client = member.client();
         let entry = |value: &[u8]| field(2, &[field(1, b"colour"), field(2, value)].concat());
-        let map = |value| stored_object("ConfigMap", "settings", &entry(value));
-        client.put("/registry/configmaps/shop/settings", map(b"blue")).await.unwrap();
+        let config_map = |value| stored_object("ConfigMap", "settings", &entry(value));
+        client.put("/registry/configmaps/shop/settings", config_map(b"blue")).await.unwrap();
         let secret = stored_object("Secret", "login", &entry(b"hunter2"));
         client.put("/registry/secrets/shop/login", secret).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/keys?key=/registry/configmaps/shop/settings").await;
         page.wait_for_text("ConfigMap settings").await;
         page.wait_for_text("data:\n  colour: blue").await;
-        client.put("/registry/configmaps/shop/settings", map(b"green")).await.unwrap();
+        client.put("/registry/configmaps/shop/settings", config_map(b"green")).await.unwrap();
         page.wait_for_text("colour: green").await;
         page.click("History").await;
         page.wait_for_text("data.colour: blue → green").await;
@@ -895,13 +896,13 @@ async fn kubernetes_objects_are_shown_as_yaml_and_secrets_are_hidden() {
         page.wait_for_text("kubectl edit configmap settings").await;
 
         // A Secret `packed` with the password hunter2, compressed in the storage format of Kubernetes 1.38.
-        let packed = b"\x00\x6b\x38\x73\x01\xa2\x6f\x61\x68\x31\xcb\xb6\x28\x66\xe0\xe2\xe1\x62\x2a\x33\x14\x62\x0b\x4e\x4d\x2e\x4a\x2d\x11\x92\xe5\xe2\xe0\x62\x2b\x48\x4c\xce\x4e\x4d\x11\x12\xe4\x62\x4b\xce\xcf\xc9\x2f\x2d\x12\x62\xcf\x28\xcd\x2b\x49\x2d\x32\x02\x00";
-        client.put("/registry/secrets/shop/packed", &packed[..]).await.unwrap();
+        let compressed_secret = b"\x00\x6b\x38\x73\x01\xa2\x6f\x61\x68\x31\xcb\xb6\x28\x66\xe0\xe2\xe1\x62\x2a\x33\x14\x62\x0b\x4e\x4d\x2e\x4a\x2d\x11\x92\xe5\xe2\xe0\x62\x2b\x48\x4c\xce\x4e\x4d\x11\x12\xe4\x62\x4b\xce\xcf\xc9\x2f\x2d\x12\x62\xcf\x28\xcd\x2b\x49\x2d\x32\x02\x00";
+        client.put("/registry/secrets/shop/packed", &compressed_secret[..]).await.unwrap();
         page.navigate("#/keys?key=/registry/secrets/shop/packed").await;
         page.wait_for_text("colour: •••• 7 bytes").await;
 
-        let managed = r#"{"kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
-        client.put("parcel", managed).await.unwrap();
+        let with_managed_fields = r#"{"kind":"Parcel","metadata":{"name":"one","managedFields":[{"manager":"kubectl"}]}}"#;
+        client.put("parcel", with_managed_fields).await.unwrap();
         page.navigate("#/keys?key=parcel").await;
         page.wait_for_text("name: one").await;
         assert!(!page.text().await.contains("managedFields"));
@@ -954,21 +955,21 @@ async fn markup_in_keys_and_values_is_escaped() {
         page.assert_no_injection().await;
         page.navigate("#/keys?key=hostile/secret").await;
         page.wait_for_text("Secret broken").await;
-        let deep = format!("{}{}", "[".repeat(1500), "]".repeat(1500));
+        let deeply_nested = format!("{}{}", "[".repeat(1500), "]".repeat(1500));
         let padded = format!("{}x", "=".repeat(500_000));
         let values = [
             r#"{"message":{"toString":1}}"#.to_owned(),
             r#"[{"type":{"toString":1}}]"#.to_owned(),
             r#"{"kind":"A","metadata":{"name":"a","namespace":{"toString":1}}}"#.to_owned(),
-            format!(r#"{{"kind":"A","metadata":{{"name":"a"}},"spec":{deep}}}"#),
+            format!(r#"{{"kind":"A","metadata":{{"name":"a"}},"spec":{deeply_nested}}}"#),
             format!(r#"{{"kind":"Secret","metadata":{{"name":"a"}},"data":{{"a":{{"toString":1}},"b":"{padded}"}}}}"#),
         ];
         for (number, value) in values.into_iter().enumerate() {
             let key = format!("odd/{number}");
             client.put(key.clone(), value.clone()).await.unwrap();
             client.put(key.clone(), value).await.unwrap();
-            for part in ["value", "history", "edit"] {
-                page.navigate(&format!("#/keys?key={key}&show={part}")).await;
+            for tab in ["value", "history", "edit"] {
+                page.navigate(&format!("#/keys?key={key}&show={tab}")).await;
                 page.wait_for_text(&format!("{key}\nrevision")).await;
             }
         }
@@ -1135,7 +1136,7 @@ async fn the_tree_indicates_a_truncated_prefix_list() {
         page.wait_for_text("All is well.").await;
         let block_prefixes = "const original = window.fetch;
             window.fetch = (...request) => (request[0].includes('prefixes.json') ? new Promise(() => {}) : original(...request));";
-        page.run(block_prefixes).await;
+        page.run_script(block_prefixes).await;
         page.navigate("#/keys?key=/many/0500/key").await;
         page.wait_for_text("version 1").await;
         page.close().await;
@@ -1166,7 +1167,7 @@ async fn escape_closes_a_dialog_unless_the_user_has_entered_a_value() {
         // Press Escape repeatedly, because a browser lets a page refuse only the first request to close a dialog.
         for _ in 0..3 {
             page.press_key(Key::Escape).await;
-            assert_eq!(page.run(is_open).await, json!(true));
+            assert_eq!(page.run_script(is_open).await, json!(true));
         }
         page.submit(&[("key", "new")]).await;
         page.wait_for_text("typed").await;
@@ -1183,7 +1184,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
         cluster.members[0].client().put("key", "a").await.unwrap();
         let page = Page::open(&cluster.members[0].endpoint()).await;
         page.wait_for_text("All 3 members are responding.").await;
-        page.run("document.querySelector('.plots').focus()").await;
+        page.run_script("document.querySelector('.plots').focus()").await;
         // The highlighted member in the table, and the index of the highlighted value in the first plot.
         let selection = "return [document.querySelector('tr.focus strong').textContent,
             [...document.querySelector('.each').children].findIndex(({className}) => className)]";
@@ -1213,13 +1214,13 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
         }
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
-        page.press("gk").await;
+        page.type_shortcut("gk").await;
         page.wait_for_result(
             "return document.querySelectorAll('[role=treeitem]').length",
             json!(2),
         )
         .await;
-        let focused = "return document.activeElement.id";
+        let focused_id = "return document.activeElement.id";
         // Tab past the three column headers to reach the tree.
         for key in [Key::Tab, Key::Tab, Key::Tab, Key::Tab, Key::Down, Key::Right] {
             page.press_key(key).await;
@@ -1227,12 +1228,12 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
         page.wait_for_result("return document.getElementById('b/').ariaExpanded", json!("true"))
             .await;
         page.press_key(Key::Down).await;
-        page.wait_for_result(focused, json!("b/inner/")).await;
+        page.wait_for_result(focused_id, json!("b/inner/")).await;
         page.press_key(Key::Enter).await;
         page.wait_for_text("2 keys").await;
         page.press_key(Key::Tab).await;
         page.press_key(Key::Down).await;
-        page.wait_for_result(focused, json!("b/inner/first")).await;
+        page.wait_for_result(focused_id, json!("b/inner/first")).await;
         page.press_key(Key::End).await;
         page.press_key(Key::Enter).await;
         page.wait_for_result(
@@ -1259,8 +1260,8 @@ async fn the_overview_reports_an_unstarted_member() {
         page.wait_for_text("The new member on 127.0.0.9 has not started yet.").await;
         // The dialog offers every member, and preselects none.
         page.click("Remove it").await;
-        let choice = "const list = document.querySelector('dialog select'); return [list?.value, list?.length]";
-        page.wait_for_result(choice, json!(["", 3])).await;
+        let selection_and_option_count = "const list = document.querySelector('dialog select'); return [list?.value, list?.length]";
+        page.wait_for_result(selection_and_option_count, json!(["", 3])).await;
         page.close().await;
     })
     .await;
@@ -1270,15 +1271,15 @@ async fn the_overview_reports_an_unstarted_member() {
 #[ignore = "needs external tools"]
 async fn archiver_lag_archived_versions_and_undo_are_shown() {
     run_browser_test(TEST_TIMEOUT, async {
-        let setup = ArchiveFixture::with_member(start_member(&[]).await);
-        let archiver = setup.start_archiver("archiver", &[]);
-        setup.wait_for_archive(1).await;
+        let fixture = ArchiveFixture::with_member(start_member(&[]).await);
+        let archiver = fixture.start_archiver("archiver", &[]);
+        fixture.wait_for_archive(1).await;
         for value in ["red", "green", "blue"] {
-            setup.put("app/colour", value).await;
+            fixture.put("app/colour", value).await;
         }
-        setup.wait_for_archive(setup.delete_prefix("app/").await).await;
-        setup.wait_for_archive(setup.advance_and_compact().await).await;
-        let page = Page::open(&setup.member.endpoint()).await;
+        fixture.wait_for_archive(fixture.delete_prefix("app/").await).await;
+        fixture.wait_for_archive(fixture.advance_and_compact().await).await;
+        let page = Page::open(&fixture.member.endpoint()).await;
         page.wait_for_text("s behind").await;
 
         page.navigate("#/keys?key=app/colour").await;
@@ -1293,7 +1294,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
         page.assert_accessible().await;
         page.submit(&[]).await;
         page.wait_for_text("version 1").await;
-        assert_eq!(setup.keys("app/").await["app/colour"].0, "blue");
+        assert_eq!(fixture.keys("app/").await["app/colour"].0, "blue");
 
         page.navigate("#/keys?key=app/never").await;
         page.wait_for_text("There is no such key.").await;
@@ -1365,17 +1366,18 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 range_end: "own0".into(),
             }),
         };
-        let mut single = permission.clone();
-        single.perm = Some(Permission { key: "single".into(), ..Permission::default() });
+        let mut single_key_permission = permission.clone();
+        single_key_permission.perm =
+            Some(Permission { key: "single".into(), ..Permission::default() });
         auth.role_grant_permission(permission).await.unwrap();
-        auth.role_grant_permission(single).await.unwrap();
+        auth.role_grant_permission(single_key_permission).await.unwrap();
         client.put("single", "only this one").await.unwrap();
         let grant = pb::AuthUserGrantRoleRequest { user: "guest".into(), role: "own".into() };
         auth.user_grant_role(grant).await.unwrap();
         auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/keys?key=secret").await;
-        for (name, password, shown) in [
+        for (name, password, expected_text) in [
             ("guest", "wrong", "authentication failed"),
             ("guest", "pass", "permission denied"),
             ("root", "pass", "hidden"),
@@ -1385,8 +1387,8 @@ async fn users_log_in_and_see_only_permitted_keys() {
                 page.client.refresh().await.unwrap();
             }
             page.submit(&[("name", name), ("password", password)]).await;
-            page.wait_for_text(shown).await;
-            if shown == "permission denied" {
+            page.wait_for_text(expected_text).await;
+            if expected_text == "permission denied" {
                 // The guest may read only the prefix `own/` and the key `single`.
                 page.click("Maintenance").await;
                 page.wait_for_text("requires a user with the root role").await;
@@ -1517,7 +1519,7 @@ async fn axe_finds_no_accessibility_violations() {
                 let violations = page.accessibility_violations().await;
                 assert_eq!(violations, json!([]), "{view}, light: {is_light}, narrow: {is_narrow}");
                 let overflows = "return document.documentElement.scrollWidth > innerWidth";
-                assert_eq!(page.run(overflows).await, json!(false), "{view} is too wide");
+                assert_eq!(page.run_script(overflows).await, json!(false), "{view} is too wide");
             }
             page.close().await;
         }
@@ -1538,9 +1540,9 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         page.wait_for_text("All is well.").await;
         let load_ms = "performance.getEntriesByName('first view')[0]?.startTime";
         page.wait_for_result(&format!("return {load_ms} > 0"), json!(true)).await;
-        println!("first view after {} ms", page.run(&format!("return {load_ms}")).await);
+        println!("first view after {} ms", page.run_script(&format!("return {load_ms}")).await);
         let requests = "return performance.getEntriesByType('resource').map(({name}) => name.replace(/^.*\\/|\\?.*/g, ''))";
-        let names: Vec<String> = serde_json::from_value(page.run(requests).await).unwrap();
+        let names: Vec<String> = serde_json::from_value(page.run_script(requests).await).unwrap();
         for file in ["keys.js", "watch.js", "kubernetes.txt"] {
             assert!(!names.iter().any(|name| name == file), "{names:?}");
         }
@@ -1556,9 +1558,9 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
                 .await
                 .unwrap();
         }
-        let files = "return performance.getEntriesByType('resource').filter(({name}) => /\\/ui\\/./.test(name))
+        let total_transfer_size = "return performance.getEntriesByType('resource').filter(({name}) => /\\/ui\\/./.test(name))
             .reduce((sum, {transferSize}) => sum + transferSize, 0)";
-        let bytes = page.run(files).await.as_u64().unwrap();
+        let bytes = page.run_script(total_transfer_size).await.as_u64().unwrap();
         assert!(bytes > UI_BYTES_MAX / 2, "some files were not counted: only {bytes} bytes");
         assert!(bytes < UI_BYTES_MAX, "{bytes}");
         page.close().await;
@@ -1581,7 +1583,7 @@ async fn take_screenshots_for_the_guide() {
                 .await;
         page.wait_for_text("All is well.").await;
         page.screenshot("overview").await;
-        page.press("gw").await;
+        page.type_shortcut("gw").await;
         // Open the latest update of an existing Pod.
         let pod = Locator::Css("tr.changed a[href*='/registry/pods/']");
         page.click_on(pod).await;

@@ -28,18 +28,19 @@ async fn memory_members_upgrade_and_downgrade_under_load() {
 }
 
 async fn upgrade_and_downgrade(engine: &str) {
-    let new = Binary::MetaStore.path();
-    let old = std::env::var_os("METASTORE_OLD_BIN").map_or_else(|| new.clone(), PathBuf::from);
+    let new_binary = Binary::MetaStore.path();
+    let old_binary =
+        std::env::var_os("METASTORE_OLD_BIN").map_or_else(|| new_binary.clone(), PathBuf::from);
     let engine_flag = format!("--engine={engine}");
     let flags = [engine_flag.as_str(), "--snapshot-count=30", "--snapshot-catchup-entries=5"];
     let options = ClusterOptions {
         flags: flags.map(str::to_owned).into(),
-        executable: Some(old.clone()),
+        executable: Some(old_binary.clone()),
         ..ClusterOptions::new(Binary::MetaStore)
     };
     let mut cluster = Cluster::start_with_options(options, MEMBERS).await;
     let workload = Workload::start(cluster.endpoints());
-    for build in [new, old] {
+    for build in [new_binary, old_binary] {
         for member in 0..MEMBERS {
             println!("{engine}: member {member} switches to {}", build.display());
             // Make the next member the leader. It has not switched yet (unless `member` is the last), so one build
@@ -88,8 +89,8 @@ async fn move_leader(cluster: &Cluster, target: usize) {
         if leader == target {
             return Ok(());
         }
-        let moved = cluster.members[leader].client().maintenance.move_leader(request).await;
-        Err(format!("member {leader} is the leader: {moved:?}"))
+        let result = cluster.members[leader].client().maintenance.move_leader(request).await;
+        Err(format!("member {leader} is the leader: {result:?}"))
     })
     .await;
 }

@@ -36,11 +36,11 @@ const CHARTS: [(&str, &str, &str); 4] = [
 #[test]
 fn generated_chart_pages_are_up_to_date() {
     for (chart, install, notes) in CHARTS {
-        let file = |name: &str| {
+        let read_file = |name: &str| {
             let path = root().join("charts").join(chart).join(name);
             fs::read_to_string(path).expect("a file of the chart")
         };
-        let chart_yaml = file("Chart.yaml");
+        let chart_yaml = read_file("Chart.yaml");
         let description = chart_yaml.lines().find_map(|l| l.strip_prefix("description: "));
         let mut page = format!(
             "<!-- Generated from Chart.yaml and values.yaml by `make fix`; a test fails when it is stale. -->\n\n\
@@ -48,7 +48,7 @@ fn generated_chart_pages_are_up_to_date() {
              | Value | Default | Description |\n|---|---|---|\n",
             description.expect("a description")
         );
-        for (path, default, comment) in values(&file("values.yaml")) {
+        for (path, default, comment) in values(&read_file("values.yaml")) {
             let default = match default.as_str() {
                 "" => String::new(),
                 default => format!("`{default}`"),
@@ -75,7 +75,7 @@ fn values(text: &str) -> Vec<(String, String, String)> {
         let Some((key, default)) = content.split_once(':') else {
             continue;
         };
-        parents.retain(|(other, _)| *other < indent);
+        parents.retain(|(parent_indent, _)| *parent_indent < indent);
         let prefix = parents.iter().map(|(_, key)| format!("{key}."));
         let path = prefix.collect::<String>() + key;
         let default = default.trim();

@@ -34,23 +34,24 @@ pub fn find_cycle(sources: &[(&Path, String)]) -> Option<Vec<String>> {
             Some(([&module[..], &[name]].concat(), target))
         })
         .collect();
-    let mut uses: BTreeMap<&[String], BTreeSet<ModulePath>> = BTreeMap::new();
+    let mut dependencies: BTreeMap<&[String], BTreeSet<ModulePath>> = BTreeMap::new();
     for (module, references) in &modules {
         for path in &references.paths {
             let Some(target) = resolve_path(path, module, &modules) else {
                 continue;
             };
             let target = resolve_reexports(target, &modules, &reexports);
-            let common = module.iter().zip(&target).take_while(|(a, b)| a == b);
-            let end = common.count() + 1;
+            let common_prefix = module.iter().zip(&target).take_while(|(a, b)| a == b);
+            let end = common_prefix.count() + 1;
             if end <= module.len() && end <= target.len() {
-                let used = target[..end].to_vec();
-                uses.entry(&module[..end]).or_default().insert(used);
+                let dependency = target[..end].to_vec();
+                dependencies.entry(&module[..end]).or_default().insert(dependency);
             }
         }
     }
-    uses.keys()
-        .find_map(|module| shortest_cycle(module, &uses))
+    dependencies
+        .keys()
+        .find_map(|module| shortest_cycle(module, &dependencies))
         .map(|cycle| cycle.iter().map(|module| module.join("::")).collect())
 }
 
@@ -170,13 +171,13 @@ fn resolve_reexports(
 /// Returns the shortest path from a module back to itself.
 fn shortest_cycle(
     module: &[String],
-    uses: &BTreeMap<&[String], BTreeSet<ModulePath>>,
+    dependencies: &BTreeMap<&[String], BTreeSet<ModulePath>>,
 ) -> Option<Vec<ModulePath>> {
     let mut routes = std::collections::VecDeque::from([vec![module.to_vec()]]);
     let mut visited = BTreeSet::new();
     while let Some(route) = routes.pop_front() {
         let last = route.last().expect("a route is never empty");
-        for next in uses.get(&last[..]).into_iter().flatten() {
+        for next in dependencies.get(&last[..]).into_iter().flatten() {
             if next == module {
                 return Some([route, vec![next.clone()]].concat());
             }
@@ -190,18 +191,18 @@ fn shortest_cycle(
 
 #[test]
 fn cycles_are_found_through_reexports() {
-    let sources = |last: &str| {
+    let sources = |c_source: &str| {
         [
             ("lib.rs", "mod a; mod b; mod c; pub use c::C;"),
             ("a.rs", "use crate::b::{self, B}; #[cfg(test)] mod tests { use crate::a; }"),
             ("b/mod.rs", "mod deep;"),
             ("b/deep.rs", "use crate::C;"),
-            ("c.rs", last),
+            ("c.rs", c_source),
         ]
         .map(|(path, text)| (path, text.to_owned()))
     };
-    let find = |last: &str| {
-        let sources = sources(last);
+    let find = |c_source: &str| {
+        let sources = sources(c_source);
         let sources: Vec<_> =
             sources.iter().map(|(path, text)| (Path::new(*path), text.clone())).collect();
         find_cycle(&sources)

@@ -123,15 +123,15 @@ async fn start_collector() -> (String, Collector) {
     let collector = Collector::default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let shared = collector.clone();
+    let task_collector = collector.clone();
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let shared = shared.clone();
+            let task_collector = task_collector.clone();
             tokio::spawn(async move {
                 let mut connection = h2::server::handshake(stream).await.unwrap();
                 while let Some(Ok((request, mut respond))) = connection.accept().await {
-                    let shared = shared.clone();
+                    let task_collector = task_collector.clone();
                     tokio::spawn(async move {
                         let mut body = request.into_body();
                         let mut message = Vec::new();
@@ -139,7 +139,7 @@ async fn start_collector() -> (String, Collector) {
                             message.extend_from_slice(&chunk);
                             let _ = body.flow_control().release_capacity(chunk.len());
                         }
-                        shared.record(Bytes::from(message).slice(5..));
+                        task_collector.record(Bytes::from(message).slice(5..));
                         let head = http::Response::builder()
                             .header("content-type", "application/grpc")
                             .body(())
@@ -181,9 +181,9 @@ async fn sampled_spans_match_etcd() {
     let range = pb::RangeRequest { key: "traced".into(), limit: 7, ..Default::default() };
     kv.range(with_traceparent(range, true)).await.unwrap();
     // Neither put is sampled: the first has an unsampled parent span, and the second gets the default rate of 0.
-    let put_of = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
-    kv.put(with_traceparent(put_of("unsampled"), false)).await.unwrap();
-    kv.put(put_of("no-parent")).await.unwrap();
+    let put_request = |key: &'static str| pb::PutRequest { key: key.into(), ..put.clone() };
+    kv.put(with_traceparent(put_request("unsampled"), false)).await.unwrap();
+    kv.put(put_request("no-parent")).await.unwrap();
 
     let spans = eventually("the spans arrive", TIMEOUT, || async {
         let spans = collector.spans.lock().unwrap().clone();

@@ -45,8 +45,9 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         let _black_holes = builders.each_ref().map(|builder| {
             [builder.peer_address(), builder.client_address()].map(resolve).map(black_hole)
         });
-        let all = builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
-        let mut members = builders.map(|builder| builder.initial_cluster(all.to_vec()).spawn());
+        let peers =
+            builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
+        let mut members = builders.map(|builder| builder.initial_cluster(peers.to_vec()).spawn());
         members[0].ready().await;
         assert!(can_put(&to_localhost(members[0].endpoint()), &[]).await);
     })
@@ -57,11 +58,12 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
 async fn equivalent_ipv6_notations_are_equal() {
     with_test_timeout(async {
         let builder = MemberBuilder::new(server_under_test());
-        let mapped = builder.client_address().replace("127.0.0.1", "[::ffff:127.0.0.1]");
+        let ipv4_mapped_address =
+            builder.client_address().replace("127.0.0.1", "[::ffff:127.0.0.1]");
         let member = builder
             .behind_relay("[fd11::1]:2380".to_owned())
             .initial_cluster(vec![("default".into(), "http://[FD11:0:0::0001]:2380".into())])
-            .flag(format!("--listen-client-urls=http://{mapped}"));
+            .flag(format!("--listen-client-urls=http://{ipv4_mapped_address}"));
         member.start().await.client().put("a", "b").await.unwrap();
     })
     .await;

@@ -23,12 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most memory that one bad client may tie up in the server.
 const RSS_GROWTH_MAX: u64 = 128 << 20;
 
-async fn assert_serves(client: &Client, what: &str) {
+async fn assert_serves(client: &Client, context: &str) {
     let start = Instant::now();
     let (pair, _) = client.get("a").await.unwrap();
-    assert_eq!(pair.unwrap().value, "1", "{what}");
+    assert_eq!(pair.unwrap().value, "1", "{context}");
     let duration = start.elapsed();
-    assert!(duration < scaled_timeout(READ_LATENCY_MAX), "{what}: a read took {duration:?}");
+    assert!(duration < scaled_timeout(READ_LATENCY_MAX), "{context}: a read took {duration:?}");
 }
 
 /// The HEADERS frame of a Range request on this stream.
@@ -65,7 +65,7 @@ async fn frame_floods_do_not_affect_other_clients() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let before = resident_bytes(&member);
+        let rss_before = resident_bytes(&member);
         // CVE-2023-44487: rapid reset.
         let resets = (0..100_000_u32).map(|number| {
             let stream = number * 2 + 1;
@@ -83,7 +83,7 @@ async fn frame_floods_do_not_affect_other_clients() {
         let empty_data =
             std::iter::once(range_headers(1, 4)).chain((0..100_000).map(|_| frame(0, 0, 1, &[])));
         // Many idle streams. An unoptimized build takes about a second to process them.
-        let idle = (0..10_000_u32).map(|number| range_headers(number * 2 + 1, 4));
+        let idle_streams = (0..10_000_u32).map(|number| range_headers(number * 2 + 1, 4));
         let floods: [(&str, Chunks); 7] = [
             ("resets", Box::new(resets)),
             ("continuations", Box::new(continuations)),
@@ -91,7 +91,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             ("pings", Box::new(pings)),
             ("settings", Box::new(settings)),
             ("empty data", Box::new(empty_data)),
-            ("idle streams", Box::new(idle)),
+            ("idle streams", Box::new(idle_streams)),
         ];
         for (name, flood) in floods {
             // Send a few frames at a time, as a real network would deliver them.
@@ -119,7 +119,7 @@ async fn frame_floods_do_not_affect_other_clients() {
             attacker.join().unwrap();
             assert_serves(&member.client(), name).await;
             if server_under_test() == Binary::MetaStore {
-                let growth = resident_bytes(&member).saturating_sub(before);
+                let growth = resident_bytes(&member).saturating_sub(rss_before);
                 assert!(growth < RSS_GROWTH_MAX, "{name}: RSS grew by {} MiB", growth >> 20);
             }
         }
@@ -134,7 +134,7 @@ async fn oversized_http1_headers_are_rejected() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let before = resident_bytes(&member);
+        let rss_before = resident_bytes(&member);
         let line = format!("X-More: {}\r\n", "y".repeat(1000)).into_bytes();
         let head = b"GET /health HTTP/1.1\r\nHost: a\r\n".to_vec();
         let many_lines = std::iter::once(head.clone()).chain(std::iter::repeat_n(line, 50_000));
@@ -142,13 +142,13 @@ async fn oversized_http1_headers_are_rejected() {
             .chain((0..50_000).map(|_| vec![b'y'; 1000]));
         let long_target =
             std::iter::once(b"GET /".to_vec()).chain((0..50_000).map(|_| vec![b'y'; 1000]));
-        let small = (0..200_000).map(|_| b"A:b\r\n".to_vec());
-        let small = std::iter::once(b"GET /health HTTP/1.1\r\n".to_vec()).chain(small);
+        let small_lines = (0..200_000).map(|_| b"A:b\r\n".to_vec());
+        let small_lines = std::iter::once(b"GET /health HTTP/1.1\r\n".to_vec()).chain(small_lines);
         let bombs: [(&str, Chunks); 4] = [
             ("many lines", Box::new(many_lines)),
             ("one line", Box::new(one_line)),
             ("a long target", Box::new(long_target)),
-            ("many small lines", Box::new(small)),
+            ("many small lines", Box::new(small_lines)),
         ];
         for (name, bomb) in bombs {
             let response = attack(&member, bomb);
@@ -161,7 +161,7 @@ async fn oversized_http1_headers_are_rejected() {
             assert_serves(&client, name).await;
         }
         if server_under_test() == Binary::MetaStore {
-            let growth = resident_bytes(&member).saturating_sub(before);
+            let growth = resident_bytes(&member).saturating_sub(rss_before);
             assert!(growth < RSS_GROWTH_MAX, "RSS grew by {} MiB", growth >> 20);
         }
         member.assert_log_is_clean();
@@ -184,7 +184,7 @@ async fn slow_clients_do_not_affect_other_clients() {
             [client_preface(), range_headers(1, 4), vec![0, 0, 100, 0, 0, 0, 0, 0, 1, 0]].concat(),
             PREFACE[..12].to_vec(),
         ];
-        let mut slow: Vec<TcpStream> = (0..SLOW_CLIENTS)
+        let mut slow_connections: Vec<TcpStream> = (0..SLOW_CLIENTS)
             .map(|number| {
                 let mut stream = connect(&member);
                 stream.write_all(&partial_requests[number % partial_requests.len()]).unwrap();
@@ -192,14 +192,14 @@ async fn slow_clients_do_not_affect_other_clients() {
             })
             .collect();
         for round in 0..20 {
-            for stream in &mut slow {
+            for stream in &mut slow_connections {
                 // It is fine if the server has closed the connection.
                 let _ = stream.write_all(b"Y");
             }
             assert_serves(&client, &format!("round {round}")).await;
         }
         assert_serves(&member.client(), "a new connection").await;
-        drop(slow);
+        drop(slow_connections);
         member.assert_log_is_clean();
     })
     .await;
@@ -223,7 +223,7 @@ async fn unread_list_responses_are_bounded() {
             let key = format!("large/{number}");
             client.put(key, vec![b'v'; VALUE_BYTES]).await.unwrap();
         }
-        let before = resident_bytes(&member);
+        let rss_before = resident_bytes(&member);
         let request = metastore_proto::etcdserverpb::RangeRequest {
             key: "large/".into(),
             range_end: "large0".into(),
@@ -250,7 +250,7 @@ async fn unread_list_responses_are_bounded() {
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        let growth = resident_bytes(&member).saturating_sub(before);
+        let growth = resident_bytes(&member).saturating_sub(rss_before);
         // Together, the lists would take 3.2 GiB.
         assert!(growth < 512 << 20, "RSS grew by {} MiB", growth >> 20);
         drop(stream);
@@ -260,7 +260,7 @@ async fn unread_list_responses_are_bounded() {
     .await;
 }
 
-fn open_files(member: &Member) -> usize {
+fn open_file_count(member: &Member) -> usize {
     let pid = member.process_id().unwrap();
     std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count()
 }
@@ -271,9 +271,9 @@ fn open_files(member: &Member) -> usize {
 async fn idle_connections_do_not_exhaust_file_descriptors() {
     const FILES_MAX: u32 = 400;
     with_test_timeout(async {
-        let metrics = format!("127.0.0.1:{}", free_port());
+        let metrics_address = format!("127.0.0.1:{}", free_port());
         let mut member = MemberBuilder::new(Binary::MetaStore)
-            .flag(format!("--listen-metrics-urls=http://{metrics}"))
+            .flag(format!("--listen-metrics-urls=http://{metrics_address}"))
             .start()
             .await;
         let client = member.client();
@@ -283,22 +283,22 @@ async fn idle_connections_do_not_exhaust_file_descriptors() {
         let limit = Rlimit { current: limit, maximum: limit };
         prlimit(pid, Resource::Nofile, limit).unwrap();
 
-        let idle: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
+        let idle_connections: Vec<_> = (0..FILES_MAX + 100).map(|_| connect(&member)).collect();
         eventually("the connection limit is reached", TIMEOUT, || async {
-            let open = open_files(&member);
-            let is_full = open + 5 > FILES_MAX as usize / 2;
-            is_full.then_some(()).ok_or(format!("{open} open files"))
+            let open_count = open_file_count(&member);
+            let is_full = open_count + 5 > FILES_MAX as usize / 2;
+            is_full.then_some(()).ok_or(format!("{open_count} open files"))
         })
         .await;
         // Defragmentation and the health check need new file descriptors.
         let mut maintenance = client.maintenance.clone();
         maintenance.defragment(DefragmentRequest::default()).await.unwrap();
         client.put("a", "2").await.unwrap();
-        assert_eq!(http::get(&metrics, "/health").status, 200);
+        assert_eq!(http::get(&metrics_address, "/health").status, 200);
 
         let new_client = member.client();
         let blocked_put = tokio::spawn(async move { new_client.put("a", "3").await });
-        drop(idle);
+        drop(idle_connections);
         blocked_put.await.unwrap().unwrap();
         assert_eq!(member.try_wait(), None);
     })

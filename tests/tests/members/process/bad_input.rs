@@ -33,7 +33,7 @@ fn unknown_flags_exit_with_status_2() {
 #[test]
 fn invalid_values_and_arguments_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let data = format!("--data-dir={}", dir.path().display());
+    let data_dir_flag = format!("--data-dir={}", dir.path().display());
     for arguments in [
         &["--heartbeat-interval=x"][..],
         &["positional"],
@@ -44,8 +44,11 @@ fn invalid_values_and_arguments_are_rejected() {
         &["--initial-cluster-state=sometimes"],
         &["--config-file=/does/not/exist"],
     ] {
-        let output =
-            Command::new(server_under_test().path()).arg(&data).args(arguments).output().unwrap();
+        let output = Command::new(server_under_test().path())
+            .arg(&data_dir_flag)
+            .args(arguments)
+            .output()
+            .unwrap();
         assert!(!output.status.success(), "{arguments:?} was accepted");
         let text = String::from_utf8_lossy(&output.stderr).into_owned()
             + &String::from_utf8_lossy(&output.stdout);
@@ -243,9 +246,10 @@ async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
         member.client().put("a", "1").await.unwrap();
         let mut stream = connect_http2(&member);
         let literal = [&[0x41, 0x80 + 22], CLIENTV3_AUTHORITY].concat();
-        for (number, authority) in [(1, &literal[..]), (3, &[0xbe]), (5, &[0xbe]), (7, &literal)] {
-            let response = range_with_authority(&mut stream, number, authority);
-            assert_eq!(response.unwrap().count, 1, "stream {number}");
+        for (stream_id, authority) in [(1, &literal[..]), (3, &[0xbe]), (5, &[0xbe]), (7, &literal)]
+        {
+            let response = range_with_authority(&mut stream, stream_id, authority);
+            assert_eq!(response.unwrap().count, 1, "stream {stream_id}");
         }
     })
     .await;
@@ -255,24 +259,26 @@ async fn a_malformed_authority_is_accepted_from_the_hpack_table() {
 async fn ten_thousand_idle_connections_are_cheap() {
     with_test_timeout(async {
         let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
-        let files = limit.current.unwrap_or(u64::MAX);
-        let count = IDLE_CONNECTIONS.min(files.saturating_sub(OTHER_FILES));
+        let file_limit = limit.current.unwrap_or(u64::MAX);
+        let count = IDLE_CONNECTIONS.min(file_limit.saturating_sub(OTHER_FILES));
         if count < IDLE_CONNECTIONS {
-            eprintln!("SCALED DOWN: {count} idle connections, because the limit is {files} files");
+            eprintln!(
+                "SCALED DOWN: {count} idle connections, because the limit is {file_limit} files"
+            );
         }
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let before = super::resident_bytes(&member);
+        let rss_before = super::resident_bytes(&member);
         let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
-        let mut idle = Vec::new();
+        let mut idle_connections = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
             // One in ten sends nothing at all.
             if number % 10 != 0 {
                 stream.write_all(&preface).unwrap();
             }
-            idle.push(stream);
+            idle_connections.push(stream);
         }
         // Connections are accepted in order, so this put waits until all idle connections have been accepted.
         member.client().put("a", "2").await.unwrap();
@@ -284,12 +290,12 @@ async fn ten_thousand_idle_connections_are_cheap() {
             "took {:?}",
             start.elapsed()
         );
-        let growth = super::resident_bytes(&member).saturating_sub(before);
+        let growth = super::resident_bytes(&member).saturating_sub(rss_before);
         eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
         if server_under_test() == Binary::MetaStore {
             assert!(growth / count < 64 * 1024, "{} bytes per connection", growth / count);
         }
-        drop(idle);
+        drop(idle_connections);
         client.put("a", "3").await.unwrap();
         member.assert_log_is_clean();
     })
@@ -301,11 +307,11 @@ async fn ten_thousand_idle_connections_are_cheap() {
 async fn a_low_soft_limit_of_open_files_is_raised() {
     with_test_timeout(async {
         for binary in [Binary::Etcd, Binary::MetaStore] {
-            let member = MemberBuilder::new(binary);
+            let builder = MemberBuilder::new(binary);
             let mut process = Command::new("bash")
                 .args(["-c", "ulimit -Sn 100; ulimit -Hn 2000; exec \"$@\"", "bash"])
                 .arg(binary.path())
-                .args(member.command_line())
+                .args(builder.command_line())
                 .spawn()
                 .unwrap();
             let path = format!("/proc/{}/limits", process.id());
@@ -326,8 +332,8 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
     .await;
 }
 
-fn locked_kilobytes(process: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
+fn locked_kilobytes(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
     line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
 }

@@ -17,9 +17,9 @@ use crate::support::{retry, wait_for_rejected_put};
 fn assert_exit_error(status: std::process::ExitStatus, log: &str, words: &[&str]) {
     assert!(!status.success(), "the member exited successfully; log:\n{log}");
     assert!(!log.contains("panicked at"), "the member panicked; log:\n{log}");
-    let lower = log.to_lowercase();
+    let lowercase_log = log.to_lowercase();
     assert!(
-        words.iter().any(|word| lower.contains(word)),
+        words.iter().any(|word| lowercase_log.contains(word)),
         "none of {words:?} is in the member's log:\n{log}"
     );
 }
@@ -84,12 +84,12 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
             MemberBuilder::new(server_under_test()).name("m0").data_dir(outsider.data_dir());
         let second = MemberBuilder::new(server_under_test()).name("m1");
         let third = MemberBuilder::new(server_under_test()).name("m2");
-        let all: Vec<_> = [&first, &second, &third]
+        let peers: Vec<_> = [&first, &second, &third]
             .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
             .to_vec();
-        let _first = first.initial_cluster(all.clone()).spawn();
-        let mut second = second.initial_cluster(all.clone()).spawn();
-        let mut third = third.initial_cluster(all).spawn();
+        let _first = first.initial_cluster(peers.clone()).spawn();
+        let mut second = second.initial_cluster(peers.clone()).spawn();
+        let mut third = third.initial_cluster(peers).spawn();
         second.ready().await;
         third.ready().await;
         let client = second.client();
@@ -103,7 +103,7 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
 }
 
 /// Returns a member's Raft log (WAL) files, largest first.
-fn wal_files(data: &Path) -> Vec<PathBuf> {
+fn wal_files(data_dir: &Path) -> Vec<PathBuf> {
     fn walk(dir: &Path, files: &mut Vec<(u64, PathBuf)>) {
         for entry in std::fs::read_dir(dir).unwrap().flatten() {
             let path = entry.path();
@@ -115,11 +115,11 @@ fn wal_files(data: &Path) -> Vec<PathBuf> {
             }
         }
     }
-    let mut dir = data.join("member/log");
+    let mut dir = data_dir.join("member/log");
     if !dir.is_dir() {
-        dir = data.join("member/wal");
+        dir = data_dir.join("member/wal");
     }
-    assert!(dir.is_dir(), "no WAL directory in {}", data.display());
+    assert!(dir.is_dir(), "no WAL directory in {}", data_dir.display());
     let mut files = Vec::new();
     walk(&dir, &mut files);
     files.sort_by(|one, other| other.cmp(one));
@@ -171,12 +171,12 @@ async fn a_truncated_log_is_rejected_or_harmless() {
     with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         // Cut the used part in half. Segments are preallocated with zeros.
         let bytes = std::fs::read(file).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
+        let used_bytes = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
         std::fs::OpenOptions::new()
             .write(true)
             .open(file)
             .unwrap()
-            .set_len(u64::try_from(used / 2).unwrap())
+            .set_len(u64::try_from(used_bytes / 2).unwrap())
             .unwrap();
     }))
     .await;
@@ -203,9 +203,9 @@ async fn a_garbage_log_is_rejected_or_harmless() {
 async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
     with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         let mut bytes = std::fs::read(file).unwrap();
-        let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
-        if used > 0 {
-            bytes[used / 2] ^= 0x40;
+        let used_bytes = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
+        if used_bytes > 0 {
+            bytes[used_bytes / 2] ^= 0x40;
         }
         std::fs::write(file, bytes).unwrap();
     }))
@@ -223,8 +223,9 @@ async fn deleted_log_files_are_detected() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unwritable_data_directory_is_rejected() {
     with_test_timeout(async {
-        let blocked = MemberBuilder::new(server_under_test()).data_dir(Path::new("/dev/null/data"));
-        let (status, log) = blocked.run_until_exit().await;
+        let under_dev_null =
+            MemberBuilder::new(server_under_test()).data_dir(Path::new("/dev/null/data"));
+        let (status, log) = under_dev_null.run_until_exit().await;
         assert_exit_error(status, &log, &["not a directory"]);
 
         let Some(mount) = SmallDisk::mount("ro,size=16m") else {
@@ -243,11 +244,11 @@ pub(crate) struct SmallDisk(tempfile::TempDir);
 impl SmallDisk {
     pub(crate) fn mount(options: &str) -> Option<Self> {
         let dir = tempfile::tempdir().unwrap();
-        let mounted = Command::new("mount")
+        let mount_status = Command::new("mount")
             .args(["-t", "tmpfs", "-o", options, "tmpfs"])
             .arg(dir.path())
             .status();
-        if mounted.is_ok_and(|status| status.success()) {
+        if mount_status.is_ok_and(|status| status.success()) {
             return Some(Self(dir));
         }
         eprintln!(
@@ -325,8 +326,8 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         let Some(disk) = SmallDisk::mount("size=300m") else {
             return;
         };
-        let data = disk.dir().join("data");
-        let mut member = MemberBuilder::new(Binary::MetaStore).data_dir(&data).start().await;
+        let data_dir = disk.dir().join("data");
+        let mut member = MemberBuilder::new(Binary::MetaStore).data_dir(&data_dir).start().await;
         for number in 0..20 {
             member.client().put(format!("k{number}"), vec![b'x'; 500_000]).await.unwrap();
         }
@@ -346,17 +347,18 @@ async fn a_member_on_a_full_disk_restarts_deletes_and_compacts() {
         let mut client = member.client();
         let timeout = Duration::from_secs(10);
         wait_for_rejected_put(&client, "space exceeded", timeout).await;
-        let all = pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-        let deleted = client.kv.delete_range(all).await.unwrap().into_inner();
-        assert_eq!(deleted.deleted, 20);
-        let revision = deleted.header.unwrap().revision;
+        let delete_all =
+            pb::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        let response = client.kv.delete_range(delete_all).await.unwrap().into_inner();
+        assert_eq!(response.deleted, 20);
+        let revision = response.header.unwrap().revision;
         client.kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
         client.maintenance.defragment(pb::DefragmentRequest::default()).await.unwrap();
 
         filler.set_len(0).unwrap();
         eventually("puts succeed and the disk reserve file is recreated", timeout, || async {
             client.put("small", "1").await.map_err(|status| status.to_string())?;
-            data.join("member/reserve").metadata().map_err(|error| error.to_string())
+            data_dir.join("member/reserve").metadata().map_err(|error| error.to_string())
         })
         .await;
     })
@@ -394,12 +396,12 @@ async fn mirroring_users_does_not_fill_the_disk() {
             std::fs::write(&filler_path, filler).map_err(|error| error.to_string())
         })
         .await;
-        let added = Command::new(binaries::metastorectl())
+        let output = Command::new(binaries::metastorectl())
             .arg(format!("--endpoints={}", source.endpoint()))
             .args(["user", "add", "alice:apple"])
             .output()
             .unwrap();
-        assert!(added.status.success(), "{added:?}");
+        assert!(output.status.success(), "{output:?}");
         let timeout = Duration::from_secs(30);
         wait_for_rejected_put(&client, "larger volume", timeout).await;
         std::fs::remove_file(&filler_path).unwrap();

@@ -8,11 +8,11 @@ use super::with_test_timeout;
 
 /// Values with which etcd 3.7.5 fails to start, exits, or accepts no writes.
 const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
-    ("heartbeat-interval", &["0", MAX]),
-    ("election-timeout", &["0", "1", MAX]),
+    ("heartbeat-interval", &["0", U64_MAX]),
+    ("election-timeout", &["0", "1", U64_MAX]),
     ("quota-backend-bytes", &["1"]),
-    ("max-request-bytes", &["0", "1", MAX]),
-    ("max-snapshots", &[MAX]),
+    ("max-request-bytes", &["0", "1", U64_MAX]),
+    ("max-snapshots", &[U64_MAX]),
     ("max-learners", &["-1"]),
     ("corrupt-check-time", &["-1s"]),
     ("compact-hash-check-time", &["0", "-1s"]),
@@ -20,29 +20,29 @@ const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
     ("client-max-inflight-bytes", &["1"]),
 ];
 
-const MAX: &str = "18446744073709551615";
+const U64_MAX: &str = "18446744073709551615";
 
 /// A value for each numeric option type.
-struct Extreme {
+struct ExtremeValues {
     unsigned: &'static str,
     unsigned32: &'static str,
     signed: &'static str,
     duration: &'static str,
 }
 
-const EXTREMES: &[Extreme] = &[
-    Extreme { unsigned: "0", unsigned32: "0", signed: "0", duration: "0" },
-    Extreme { unsigned: "1", unsigned32: "1", signed: "1", duration: "1ns" },
-    Extreme { unsigned: "0", unsigned32: "0", signed: "-1", duration: "-1s" },
-    Extreme {
-        unsigned: MAX,
+const EXTREMES: &[ExtremeValues] = &[
+    ExtremeValues { unsigned: "0", unsigned32: "0", signed: "0", duration: "0" },
+    ExtremeValues { unsigned: "1", unsigned32: "1", signed: "1", duration: "1ns" },
+    ExtremeValues { unsigned: "0", unsigned32: "0", signed: "-1", duration: "-1s" },
+    ExtremeValues {
+        unsigned: U64_MAX,
         unsigned32: "4294967295",
         signed: "9223372036854775807",
         duration: "2562047h47m16.854775807s",
     },
 ];
 
-impl Extreme {
+impl ExtremeValues {
     fn value_for(&self, option: &OptionSpec) -> Option<&'static str> {
         let value = match option.kind {
             Kind::Unsigned => self.unsigned,

@@ -43,8 +43,8 @@ async fn move_leader(cluster: &Cluster, to: usize) {
     let target_id = member_id(&cluster.members[to]).await;
     eventually("the leadership moves", TIMEOUT, || async {
         let mut leader = cluster.members[cluster.leader().await].client().maintenance;
-        let moved = leader.move_leader(pb::MoveLeaderRequest { target_id, member: 0 }).await;
-        moved.map_err(|status| status.to_string())
+        let result = leader.move_leader(pb::MoveLeaderRequest { target_id, member: 0 }).await;
+        result.map_err(|status| status.to_string())
     })
     .await;
 }
@@ -139,8 +139,9 @@ async fn a_restarted_member_serves_only_when_it_has_caught_up() {
         }
         cluster.relays[lagging].set(Link::with_bandwidth(1_000_000));
         cluster.members[lagging].restart().await;
-        let (_, served) = cluster.members[lagging].client().get_serializable("key").await.unwrap();
-        assert_eq!(served, revision);
+        let (_, served_revision) =
+            cluster.members[lagging].client().get_serializable("key").await.unwrap();
+        assert_eq!(served_revision, revision);
     })
     .await;
 }
@@ -150,8 +151,9 @@ async fn cluster_version_is_set_while_an_initial_member_is_down() {
     with_test_timeout(async {
         let builders =
             ["a", "b", "c"].map(|name| MemberBuilder::new(server_under_test()).name(name));
-        let all = peers(&builders);
-        let [first, second, _] = builders.map(|builder| builder.initial_cluster(all.clone()));
+        let initial_cluster = peers(&builders);
+        let [first, second, _] =
+            builders.map(|builder| builder.initial_cluster(initial_cluster.clone()));
         let (_first, second) = (first.spawn(), second.start().await);
         let version = http::get(&second.address(), "/version").text();
         assert!(version.contains(r#""etcdcluster":"3.0.0""#), "{version}");

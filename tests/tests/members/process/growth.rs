@@ -10,7 +10,7 @@ use super::with_test_timeout;
 use crate::support::member_id;
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// A follower that is more than a few dozen entries behind gets a snapshot.
 const FLAGS: [&str; 2] = ["--snapshot-count=30", "--snapshot-catchup-entries=5"];
 
@@ -23,25 +23,25 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 async fn write_until_log_is_purged(cluster: &Cluster) {
     let leader = &cluster.members[cluster.leader().await];
     let client = leader.client();
-    let snapshots = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
+    let snapshot_count = || leader.metric("etcd_debugging_snap_save_total_duration_seconds_count");
     // A snapshot in progress may lack the newest entries, and the log is retained back to the second-to-last snapshot.
-    let target = snapshots() + 3.0;
+    let target = snapshot_count() + 3.0;
     let started = Instant::now();
-    eventually("three snapshots are built", CHANGE_TIMEOUT, || async {
+    eventually("three snapshots are built", TIMEOUT, || async {
         for _ in 0..10 {
             let put = client.put("key", "value").await;
             put.map_err(|error| error.to_string())?;
         }
-        let snapshots = snapshots();
-        (snapshots >= target && started.elapsed() > RETRY_INTERVAL)
+        let snapshot_count = snapshot_count();
+        (snapshot_count >= target && started.elapsed() > RETRY_INTERVAL)
             .then_some(())
-            .ok_or(format!("{snapshots} of {target}"))
+            .ok_or(format!("{snapshot_count} of {target}"))
     })
     .await;
 }
 
 async fn wait_for_snapshot(member: &Member) {
-    eventually("the member gets a snapshot", CHANGE_TIMEOUT, || async {
+    eventually("the member gets a snapshot", TIMEOUT, || async {
         let received = member.metric("etcd_network_snapshot_receive_success");
         (received > 0.0).then_some(()).ok_or("not yet".to_owned())
     })
@@ -51,7 +51,7 @@ async fn wait_for_snapshot(member: &Member) {
 /// Waits until the stores replaced by snapshots have been removed.
 async fn wait_for_store_cleanup(member: &Member) {
     let store = member.data_dir().join("member/store");
-    eventually("replaced stores are removed", CHANGE_TIMEOUT, || async {
+    eventually("replaced stores are removed", TIMEOUT, || async {
         let entries = store.read_dir().into_iter().flatten().flatten();
         let stores = entries.filter(|entry| entry.path().is_dir()).count();
         (stores <= 1).then_some(()).ok_or(format!("{stores} stores"))
@@ -61,16 +61,16 @@ async fn wait_for_store_cleanup(member: &Member) {
 
 async fn make_leader(cluster: &Cluster, index: usize) {
     let target_id = member_id(&cluster.members[index]).await;
-    eventually("leadership moves", CHANGE_TIMEOUT, || async {
+    eventually("leadership moves", TIMEOUT, || async {
         let leader = cluster.leader().await;
         if leader == index {
             return Ok(());
         }
         let mut maintenance = cluster.members[leader].client().maintenance.clone();
-        let moved = maintenance
+        let result = maintenance
             .move_leader(pb::MoveLeaderRequest { target_id, ..Default::default() })
             .await;
-        moved.map(drop).map_err(|error| error.to_string())
+        result.map(drop).map_err(|error| error.to_string())
     })
     .await;
     assert_eq!(cluster.leader().await, index);

@@ -101,14 +101,14 @@ async fn wait_for_proxy(client: &Client) {
 }
 
 /// Starts etcd's proxy and ours, each in front of its own member.
-async fn start_both(flags: &[&str]) -> [(Proxy, Member); 2] {
-    let mut started = Vec::new();
+async fn start_both_proxies(flags: &[&str]) -> [(Proxy, Member); 2] {
+    let mut proxies = Vec::new();
     for binary in [Binary::Etcd, server_under_test()] {
         let member = Member::start(server_under_test()).await;
         let proxy = Proxy::start(binary, &member.address(), flags).await;
-        started.push((proxy, member));
+        proxies.push((proxy, member));
     }
-    started.try_into().unwrap_or_else(|_| panic!("expected two proxies"))
+    proxies.try_into().unwrap_or_else(|_| panic!("expected two proxies"))
 }
 
 /// Commands with deterministic output.
@@ -159,7 +159,7 @@ const COMMANDS: &[&str] = &[
 #[ignore = "needs external tools"]
 async fn proxy_responses_match_etcd() {
     with_test_timeout(async {
-        let [(etcd, _etcd), (ours, _ours)] = start_both(&[]).await;
+        let [(etcd, _etcd_backend), (ours, _our_backend)] = start_both_proxies(&[]).await;
         for line in COMMANDS {
             assert_eq!(ours.etcdctl(line), etcd.etcdctl(line), "{line}");
         }
@@ -171,7 +171,7 @@ async fn proxy_responses_match_etcd() {
 #[ignore = "needs external tools"]
 async fn a_namespace_isolates_its_keys() {
     with_test_timeout(async {
-        for (proxy, member) in start_both(&["--namespace=ns/"]).await {
+        for (proxy, member) in start_both_proxies(&["--namespace=ns/"]).await {
             let (proxied, direct) = (proxy.client(), member.client());
             direct.put("a", "outside").await.unwrap();
             direct.put("ns0", "outside").await.unwrap();
@@ -237,8 +237,8 @@ async fn a_namespace_isolates_its_keys() {
             assert_eq!(keys, ["leased", "leased"]);
             assert_eq!(decode(events[1].prev_kv.as_ref().unwrap()).key, "leased");
 
-            let empty = proxied.put("", "x").await.unwrap_err();
-            assert_eq!(empty.message(), "etcdserver: key is not provided");
+            let empty_key_error = proxied.put("", "x").await.unwrap_err();
+            assert_eq!(empty_key_error.message(), "etcdserver: key is not provided");
         }
     })
     .await;
@@ -271,9 +271,9 @@ impl WatchStream {
 }
 
 /// Opens a watch stream and sends the initial requests.
-async fn open_stream(client: &Client, first: Vec<RequestUnion>) -> WatchStream {
+async fn open_stream(client: &Client, initial_requests: Vec<RequestUnion>) -> WatchStream {
     let (requests, queue) = mpsc::unbounded_channel();
-    for request in first {
+    for request in initial_requests {
         let request = pb::WatchRequest { request_union: Some(request) };
         requests.send(request).unwrap();
     }
@@ -327,20 +327,20 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
         let mut member = Member::start(server_under_test()).await;
         let proxy = Proxy::start(server_under_test(), &member.address(), &[]).await;
         let client = proxy.client();
-        let first = client.put("k", "first").await.unwrap();
+        let first_revision = client.put("k", "first").await.unwrap();
         let mut watches = Vec::new();
         for number in 0..WATCHES {
             // Mix current, past and future start revisions.
             let start_revision = match number % 3 {
                 0 => 0,
-                1 => first,
-                _ => first + 2,
+                1 => first_revision,
+                _ => first_revision + 2,
             };
             let create =
                 pb::WatchCreateRequest { key: "k".into(), start_revision, ..Default::default() };
             watches.push((start_revision, open_watch(&client, create).await));
         }
-        let mut revisions = vec![first];
+        let mut revisions = vec![first_revision];
         for number in 0..WRITES {
             if number == WRITES / 2 {
                 member.kill();
@@ -349,12 +349,12 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
             revisions.push(retry("the member is back", TIMEOUT, || client.put("k", "x")).await);
         }
         for (start_revision, watch) in &mut watches {
-            let begin = match *start_revision {
-                0 => first + 1,
+            let first_expected_revision = match *start_revision {
+                0 => first_revision + 1,
                 revision => revision,
             };
             let expected: Vec<_> =
-                revisions.iter().copied().filter(|item| *item >= begin).collect();
+                revisions.iter().copied().filter(|item| *item >= first_expected_revision).collect();
             let events = read_events(watch, expected.len()).await;
             let observed: Vec<_> = events
                 .iter()
@@ -379,8 +379,8 @@ async fn watches_are_coalesced_and_survive_a_member_restart() {
 /// Extracts the comparable fields of a watch response.
 fn summarize(response: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec<String>) {
     let events = response.events.iter().map(|event| {
-        let previous = event.prev_kv.is_some();
-        format!("{} {} {previous}", event.r#type().as_str_name(), key(event))
+        let has_prev_kv = event.prev_kv.is_some();
+        format!("{} {} {has_prev_kv}", event.r#type().as_str_name(), key(event))
     });
     (
         response.watch_id,
@@ -396,8 +396,8 @@ fn summarize(response: &pb::WatchResponse) -> (i64, bool, bool, i64, String, Vec
 #[ignore = "needs external tools"]
 async fn proxy_watch_responses_match_etcd() {
     with_test_timeout(async {
-        let mut observed = Vec::new();
-        for (proxy, _member) in start_both(&[]).await {
+        let mut responses_by_proxy = Vec::new();
+        for (proxy, _member) in start_both_proxies(&[]).await {
             let client = proxy.client();
             let create = RequestUnion::CreateRequest;
             let watch = |key: &'static str| pb::WatchCreateRequest {
@@ -410,7 +410,7 @@ async fn proxy_watch_responses_match_etcd() {
             compact(&client, 4).await;
             let mut responses = Vec::new();
             // Use one stream at a time, since concurrent streams have no defined order.
-            let mut both = open_stream(
+            let mut two_watch_stream = open_stream(
                 &client,
                 vec![
                     create(pb::WatchCreateRequest {
@@ -421,49 +421,51 @@ async fn proxy_watch_responses_match_etcd() {
                 ],
             )
             .await;
-            let mut created = [next(&mut both).await, next(&mut both).await];
+            let mut created =
+                [next(&mut two_watch_stream).await, next(&mut two_watch_stream).await];
             created.sort_by_key(|response| response.watch_id);
             responses.extend(created.iter().map(summarize));
             client.put("b", "1").await.unwrap();
-            responses.push(summarize(&next(&mut both).await));
+            responses.push(summarize(&next(&mut two_watch_stream).await));
             delete(&client, "b", "").await;
-            let mut deleted = [next(&mut both).await, next(&mut both).await];
+            let mut deleted =
+                [next(&mut two_watch_stream).await, next(&mut two_watch_stream).await];
             deleted.sort_by_key(|response| response.watch_id);
             responses.extend(deleted.iter().map(summarize));
 
-            let mut past = open_stream(
+            let mut historical_stream = open_stream(
                 &client,
                 vec![create(pb::WatchCreateRequest { start_revision: 5, ..watch("a") })],
             )
             .await;
             for _ in 0..2 {
-                responses.push(summarize(&next(&mut past).await));
+                responses.push(summarize(&next(&mut historical_stream).await));
             }
-            let mut compacted = open_stream(
+            let mut compacted_stream = open_stream(
                 &client,
                 vec![create(pb::WatchCreateRequest { start_revision: 2, ..watch("a") })],
             )
             .await;
-            let mut last = next(&mut compacted).await;
+            let mut last = next(&mut compacted_stream).await;
             if !last.canceled {
-                last = next(&mut compacted).await;
+                last = next(&mut compacted_stream).await;
             }
             // etcd's proxy omits the cancel reason.
             assert!(last.canceled && last.compact_revision == 4, "{last:?}");
 
             // etcd's proxy can cancel a watch before creating it, so wait for each response before the next request.
-            let mut canceled = open_stream(&client, vec![create(watch("c"))]).await;
-            responses.push(summarize(&next(&mut canceled).await));
+            let mut canceled_stream = open_stream(&client, vec![create(watch("c"))]).await;
+            responses.push(summarize(&next(&mut canceled_stream).await));
             for request in [
                 RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }),
                 create(watch("c")),
             ] {
-                canceled.request(request);
-                responses.push(summarize(&next(&mut canceled).await));
+                canceled_stream.request(request);
+                responses.push(summarize(&next(&mut canceled_stream).await));
             }
-            observed.push(responses);
+            responses_by_proxy.push(responses);
         }
-        assert_eq!(observed[1], observed[0]);
+        assert_eq!(responses_by_proxy[1], responses_by_proxy[0]);
     })
     .await;
 }
@@ -488,13 +490,13 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
             );
             Ok::<_, String>(addresses.collect::<BTreeSet<_>>())
         };
-        let both: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();
+        let both_addresses: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();
         for client in [etcd.client(), ours.client()] {
             eventually("both proxies are listed", TIMEOUT, || {
-                let (both, listing) = (&both, list_proxies(client.clone()));
+                let (both_addresses, listing) = (&both_addresses, list_proxies(client.clone()));
                 async move {
                     match listing.await? {
-                        found if found == *both => Ok(()),
+                        found if found == *both_addresses => Ok(()),
                         found => Err(format!("{found:?}")),
                     }
                 }
@@ -535,7 +537,7 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
 #[ignore = "needs external tools"]
 async fn serializable_reads_are_cached_until_a_write() {
     with_test_timeout(async {
-        for (proxy, member) in start_both(&[]).await {
+        for (proxy, member) in start_both_proxies(&[]).await {
             let client = proxy.client();
             client.put("a", "1").await.unwrap();
             let value = |found: (Option<metastore_proto::KeyValue>, i64)| found.0.unwrap().value;
@@ -592,7 +594,7 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
             assert!(output.starts_with("exit status: 0"), "{line}: {output}");
         }
         let client = proxy.client();
-        let (root, user) = (log_in(&client, "root").await, log_in(&client, "u").await);
+        let (root_token, user_token) = (log_in(&client, "root").await, log_in(&client, "u").await);
         let range = |key: &'static str| pb::RangeRequest {
             key: key.into(),
             serializable: true,
@@ -600,25 +602,25 @@ async fn the_cache_and_watches_are_not_shared_between_users() {
         };
         let mut kv = client.kv.clone();
         // Responses cached for root are not served to other users.
-        kv.range(with_token(range("v"), &root)).await.unwrap();
-        kv.range(with_token(range("u"), &user)).await.unwrap();
-        let denied = kv.range(with_token(range("v"), &user)).await.unwrap_err();
+        kv.range(with_token(range("v"), &root_token)).await.unwrap();
+        kv.range(with_token(range("u"), &user_token)).await.unwrap();
+        let denied = kv.range(with_token(range("v"), &user_token)).await.unwrap_err();
         assert_eq!(denied.message(), "etcdserver: permission denied");
         let anonymous = kv.range(range("v")).await.unwrap_err();
         assert_eq!(anonymous.message(), "etcdserver: user name is empty");
 
         // Root's watches are not shared with other users either.
         let create = pb::WatchCreateRequest { key: "v".into(), ..Default::default() };
-        let mut opened = Vec::new();
-        for token in [&root, &user] {
+        let mut streams = Vec::new();
+        for token in [&root_token, &user_token] {
             let requests = watch_requests(create.clone());
             let stream = client.watch.clone().watch(with_token(requests, token)).await;
             let mut responses = stream.unwrap().into_inner();
-            opened.push((next_response(&mut responses).await, responses));
+            streams.push((next_response(&mut responses).await, responses));
         }
-        assert!(opened[0].0.created && !opened[0].0.canceled);
-        assert!(opened[1].0.canceled, "{:?}", opened[1].0);
-        assert_eq!(opened[1].0.cancel_reason, "etcdserver: permission denied");
+        assert!(streams[0].0.created && !streams[0].0.canceled);
+        assert!(streams[1].0.canceled, "{:?}", streams[1].0);
+        assert_eq!(streams[1].0.cancel_reason, "etcdserver: permission denied");
     })
     .await;
 }
@@ -685,15 +687,15 @@ async fn a_call_may_outlast_the_keepalive_interval() {
         let proxy = Proxy::start(server_under_test(), &member.address(), &flags).await;
         let lock = LockRequest { name: "l".into(), lease: 0 };
         let mut direct = LockClient::new(member.client().channel);
-        let held = direct.lock(lock.clone()).await.unwrap().into_inner();
+        let held_lock = direct.lock(lock.clone()).await.unwrap().into_inner();
         let mut proxied = LockClient::new(proxy.client().channel);
-        let waiting = tokio::spawn(async move { proxied.lock(lock).await });
+        let pending_lock = tokio::spawn(async move { proxied.lock(lock).await });
         // A member closes the connection after three pings that violate its minimum interval of five seconds. Wait long
         // enough for that to happen if the proxy pings every second.
         tokio::time::sleep(Duration::from_secs(6)).await;
-        let key = held.key;
+        let key = held_lock.key;
         direct.unlock(UnlockRequest { key }).await.unwrap();
-        waiting.await.unwrap().unwrap();
+        pending_lock.await.unwrap().unwrap();
     })
     .await;
 }
@@ -708,18 +710,18 @@ async fn the_proxy_fails_over_between_members() {
         client.put("a", "1").await.unwrap();
         let create = pb::WatchCreateRequest { key: "a".into(), ..Default::default() };
         let mut watch = open_watch(&client, create).await;
-        for lost in 0..3 {
-            cluster.members[lost].kill();
-            let written =
+        for victim in 0..3 {
+            cluster.members[victim].kill();
+            let put_revision =
                 retry("the remaining members serve writes", TIMEOUT, || client.put("a", "2")).await;
             loop {
                 let event = read_events(&mut watch, 1).await.pop().unwrap();
-                if decode(event.kv.as_ref().unwrap()).mod_revision == written {
+                if decode(event.kv.as_ref().unwrap()).mod_revision == put_revision {
                     break;
                 }
             }
-            cluster.members[lost].respawn();
-            cluster.members[lost].ready().await;
+            cluster.members[victim].respawn();
+            cluster.members[victim].ready().await;
         }
         for _ in 0..10 {
             client.get("a").await.unwrap();
@@ -753,7 +755,7 @@ async fn an_unresponsive_member_does_not_block_calls() {
 async fn proxy_health_and_metrics_match_etcd() {
     with_test_timeout(async {
         let mut metric_families = Vec::new();
-        for (proxy, mut member) in start_both(&["--enable-pprof"]).await {
+        for (proxy, mut member) in start_both_proxies(&["--enable-pprof"]).await {
             let address = &proxy.address;
             let (health, proxy_health) =
                 (http::get(address, "/health"), http::get(address, "/proxy/health"));
@@ -814,13 +816,13 @@ async fn proxy_uses_tls_to_clients_and_members() {
             .flag(flag("trusted-ca-file", &ca))
             .start()
             .await;
-        let metrics = format!("127.0.0.1:{}", free_port());
+        let metrics_address = format!("127.0.0.1:{}", free_port());
         let mut flags = vec![
             flag("cacert", &ca),
             flag("cert-file", &server.cert),
             flag("key-file", &server.key),
             flag("trusted-ca-file", &ca),
-            format!("--metrics-addr=http://{metrics}"),
+            format!("--metrics-addr=http://{metrics_address}"),
         ];
         let with_cn = [flag("cert", &client.cert), flag("key", &client.key)];
         let endpoint = format!("https://{}", member.address());
@@ -845,9 +847,9 @@ async fn proxy_uses_tls_to_clients_and_members() {
         with_cert.put("a", "1").await.unwrap();
         let without_cert = Client::tls(&proxy.address, client_config(&[issuer.pem()], None));
         without_cert.put("a", "2").await.unwrap_err();
-        let response = http::get(&metrics, "/health");
+        let response = http::get(&metrics_address, "/health");
         assert_eq!(response.text(), r#"{"health":"true","reason":""}"#);
-        assert_eq!(http::get(&metrics, "/debug/pprof/").status, 404);
+        assert_eq!(http::get(&metrics_address, "/debug/pprof/").status, 404);
     })
     .await;
 }
@@ -976,14 +978,14 @@ async fn call_logging_matches_etcd_but_omits_secrets() {
             drop(proxy);
             logs.push(std::fs::read_to_string(&path).unwrap());
         }
-        let [theirs, ours] = [&logs[0], &logs[1]].map(|log| logged_calls(log));
+        let [etcd_calls, our_calls] = [&logs[0], &logs[1]].map(|log| logged_calls(log));
         // Ignore the readiness polls before the first Put.
         let from_first_put = |calls: Vec<String>| -> Vec<String> {
             calls.into_iter().skip_while(|call| !call.contains("\"Put\"")).collect()
         };
-        let (theirs, ours) = (from_first_put(theirs), from_first_put(ours));
-        assert!(theirs.len() >= 24, "{theirs:#?}");
-        assert_eq!(ours, theirs, "ours (left), etcd's (right)");
+        let (etcd_calls, our_calls) = (from_first_put(etcd_calls), from_first_put(our_calls));
+        assert!(etcd_calls.len() >= 24, "{etcd_calls:#?}");
+        assert_eq!(our_calls, etcd_calls, "ours (left), etcd's (right)");
         assert!(logs[0].contains("secret-word"), "{}", logs[0]);
         if server_under_test() == Binary::MetaStore {
             for secret in ["secret-value", "c2VjcmV0LXZhbHVl", "secret-word"] {
@@ -1043,7 +1045,7 @@ fn every_flag_of_etcds_proxy_is_known() {
 #[ignore = "needs external tools"]
 async fn metastorectl_holds_a_lock_through_our_proxy_and_etcds() {
     with_test_timeout(async {
-        for (proxy, _member) in start_both(&[]).await {
+        for (proxy, _member) in start_both_proxies(&[]).await {
             let output = tokio::process::Command::new(metastore_tests::binaries::metastorectl())
                 .args(["--endpoints", &proxy.address])
                 .args(["lock", "--ttl=5", "name", "sleep", "7"])

@@ -33,19 +33,21 @@ async fn large_deletion_is_watchable_and_durable() {
             range_end: "/pods0".into(),
             prev_kv: false,
         };
-        let deleted = client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
-        assert_eq!(deleted.deleted, KEYS as i64);
+        let delete_response =
+            client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        assert_eq!(delete_response.deleted, KEYS as i64);
         compact(&client, client.put("other", "").await.unwrap()).await;
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), KEYS);
 
         put_long_keys(&client, "/pods/").await;
-        let deleted = client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
+        let delete_response =
+            client.kv.clone().delete_range(delete.clone()).await.unwrap().into_inner();
         cluster.members.iter_mut().for_each(|member| member.kill());
         cluster.restart_all().await;
         let list =
             pb::RangeRequest { key: delete.key, range_end: delete.range_end, ..Default::default() };
         for client in cluster.clients() {
-            for (revision, keys) in [(0, 0), (revision(deleted.header) - 1, KEYS)] {
+            for (revision, keys) in [(0, 0), (revision(delete_response.header) - 1, KEYS)] {
                 let request = pb::RangeRequest { revision, ..list.clone() };
                 let response = client.kv.clone().range(request).await.unwrap().into_inner();
                 assert_eq!((response.kvs.len(), response.count), (keys, keys as i64));

@@ -35,17 +35,17 @@ async fn renew(client: &Client, id: i64) -> Result<i64, Status> {
 /// Keeps a lease alive like clientv3. Returns the reason when a client would give up: the lease has expired, or there
 /// was no response for a whole TTL.
 async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
-    let period = Duration::from_secs(ttl.unsigned_abs());
+    let ttl_duration = Duration::from_secs(ttl.unsigned_abs());
     let mut renewed_at = Instant::now();
     let mut failure = "no response".to_owned();
     loop {
         let sent_at = Instant::now();
-        let timeout = scaled_timeout(period).saturating_sub(renewed_at.elapsed());
+        let timeout = scaled_timeout(ttl_duration).saturating_sub(renewed_at.elapsed());
         match tokio::time::timeout(timeout, renew(&client, id)).await {
             Ok(Ok(remaining)) if remaining == ttl => {
                 renewed_at = sent_at;
                 // Clients renew after a third of the TTL.
-                tokio::time::sleep(period / 3).await;
+                tokio::time::sleep(ttl_duration / 3).await;
             }
             Ok(Ok(remaining)) => return format!("unexpected TTL {remaining}"),
             Ok(Err(status)) => {
@@ -58,11 +58,11 @@ async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
 }
 
 /// Makes a member other than `except` the leader, and returns its index.
-async fn move_leader_away(cluster: &Cluster, except: usize) -> usize {
-    let reason = "another member is the leader";
-    eventually(reason, CHANGE_TIMEOUT, || async {
+async fn move_leader_away(cluster: &Cluster, excluded_index: usize) -> usize {
+    let condition = "another member is the leader";
+    eventually(condition, CHANGE_TIMEOUT, || async {
         let leader = cluster.leader().await;
-        if leader != except {
+        if leader != excluded_index {
             return Ok(leader);
         }
         let target = cluster.members[(leader + 1) % cluster.members.len()].client();
@@ -72,8 +72,8 @@ async fn move_leader_away(cluster: &Cluster, except: usize) -> usize {
             ..Default::default()
         };
         let client = cluster.members[leader].client();
-        let moved = client.maintenance.clone().move_leader(request).await;
-        moved.map_err(|error| error.to_string())?;
+        let result = client.maintenance.clone().move_leader(request).await;
+        result.map_err(|error| error.to_string())?;
         Err("leadership transfer requested".to_owned())
     })
     .await
@@ -95,7 +95,7 @@ async fn renewed_leases_survive_and_others_expire() {
         };
         grant_with_key(1).await;
         let mut renewer = tokio::spawn(keep_alive(client.clone(), 1, TTL));
-        let requested = Instant::now();
+        let requested_at = Instant::now();
         grant_with_key(2).await;
         cluster.members[leader].kill();
 
@@ -106,7 +106,7 @@ async fn renewed_leases_survive_and_others_expire() {
             }
         })
         .await;
-        assert!(requested.elapsed() >= ttl, "expired early, after {:?}", requested.elapsed());
+        assert!(requested_at.elapsed() >= ttl, "expired early, after {:?}", requested_at.elapsed());
         // Without renewals, lease 1 would have expired together with lease 2.
         if let Ok(reason) = tokio::time::timeout(ttl / 2, &mut renewer).await {
             panic!("keep-alive failed: {reason:?}");
@@ -143,8 +143,8 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             let leader = move_leader_away(&cluster, 0).await;
             match fault {
                 "moved" => {
-                    let next = move_leader_away(&cluster, leader).await;
-                    assert_ne!(next, leader);
+                    let new_leader = move_leader_away(&cluster, leader).await;
+                    assert_ne!(new_leader, leader);
                 }
                 "killed" => cluster.members[leader].kill(),
                 "paused" => cluster.members[leader].pause(),
@@ -159,8 +159,8 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
                 }
             }
             // After two TTLs, any renewal granted by the old leader has expired.
-            let period = Duration::from_secs(2 * TTL.unsigned_abs());
-            if let Ok(reason) = tokio::time::timeout(period, &mut renewer).await {
+            let two_ttls = Duration::from_secs(2 * TTL.unsigned_abs());
+            if let Ok(reason) = tokio::time::timeout(two_ttls, &mut renewer).await {
                 panic!("the lock was lost when the leader was {fault}: {reason:?}");
             }
             assert!(!contender.is_finished(), "{fault}: two clients hold the lock");
@@ -171,8 +171,8 @@ async fn a_lock_held_through_a_follower_survives_leader_faults() {
             }
         }
         renewer.abort();
-        let locked = tokio::time::timeout(scaled_timeout(CHANGE_TIMEOUT), contender).await;
-        locked.expect("the lease expires").unwrap();
+        let lock_result = tokio::time::timeout(scaled_timeout(CHANGE_TIMEOUT), contender).await;
+        lock_result.expect("the lease expires").unwrap();
     })
     .await;
 }

@@ -50,41 +50,42 @@ impl WatchStream {
     }
 }
 
-const REJECTED: &str = "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
+const TOO_MANY_REQUESTS: &str =
+    "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_watch_limit_spans_all_streams_of_a_client() {
     with_test_timeout(async {
         let member =
             MemberBuilder::new(Binary::MetaStore).flag("--client-max-watches=3").start().await;
-        let mut one = WatchStream::open(&member.client()).await.unwrap();
-        let mut other = WatchStream::open(&member.client()).await.unwrap();
-        let first = one.create(0).await.unwrap();
-        one.create(0).await.unwrap();
-        let last = other.create(0).await.unwrap();
+        let mut stream_a = WatchStream::open(&member.client()).await.unwrap();
+        let mut stream_b = WatchStream::open(&member.client()).await.unwrap();
+        let watch_id_a = stream_a.create(0).await.unwrap();
+        stream_a.create(0).await.unwrap();
+        let watch_id_b = stream_b.create(0).await.unwrap();
         for _ in 0..3 {
-            assert_eq!(other.create(0).await, Err(REJECTED.to_owned()));
+            assert_eq!(stream_b.create(0).await, Err(TOO_MANY_REQUESTS.to_owned()));
         }
         // An invalid start revision gets its usual error, and does not count against the limit.
-        let error = other.create(-1).await.unwrap_err();
+        let error = stream_b.create(-1).await.unwrap_err();
         assert!(error.contains("compacted"), "{error}");
-        one.cancel(first).await;
-        one.create(0).await.unwrap();
-        assert_eq!(one.create(0).await, Err(REJECTED.to_owned()));
-        other.cancel(last).await;
-        drop(one);
+        stream_a.cancel(watch_id_a).await;
+        stream_a.create(0).await.unwrap();
+        assert_eq!(stream_a.create(0).await, Err(TOO_MANY_REQUESTS.to_owned()));
+        stream_b.cancel(watch_id_b).await;
+        drop(stream_a);
         // Closing a stream releases its watches.
         let (mut created, mut rejections) = (0, 5);
         let refill = async {
             while created < 3 {
-                match other.create(0).await {
+                match stream_b.create(0).await {
                     Ok(_) => created += 1,
                     Err(_) => rejections += 1,
                 }
             }
         };
         tokio::time::timeout(scaled_timeout(TIMEOUT), refill).await.expect("watches are released");
-        assert_eq!(other.create(0).await, Err(REJECTED.to_owned()));
+        assert_eq!(stream_b.create(0).await, Err(TOO_MANY_REQUESTS.to_owned()));
         let metrics = metastore_tests::http::get(&member.address(), "/metrics").text();
         assert!(
             metrics.contains(&format!(
@@ -117,11 +118,11 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         let mut keep_alive_responses =
             lease.lease_keep_alive(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         keep_alive_responses.next().await.unwrap().unwrap();
-        let rejected = keep_alive(&member.client()).await.unwrap_err();
-        assert_eq!(rejected.message(), "etcdserver: too many requests");
+        let error = keep_alive(&member.client()).await.unwrap_err();
+        assert_eq!(error.message(), "etcdserver: too many requests");
         let mut maintenance = client.maintenance.clone();
-        let rejected = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap_err();
-        assert_eq!(rejected.message(), "etcdserver: too many requests");
+        let error = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap_err();
+        assert_eq!(error.message(), "etcdserver: too many requests");
         client.put("a", "1").await.unwrap();
         client.get("a").await.unwrap();
         drop((sender, keep_alive_responses));
@@ -140,7 +141,7 @@ async fn a_write_whose_response_exceeds_the_limit_is_reported_as_executed() {
         let member = member.start().await;
         let client = member.client();
         client.put("a", vec![b'v'; 10_000]).await.unwrap();
-        let mut applied = 1;
+        let mut applied_puts = 1;
         let put = pb::PutRequest {
             key: "a".into(),
             ignore_value: true,
@@ -152,17 +153,17 @@ async fn a_write_whose_response_exceeds_the_limit_is_reported_as_executed() {
             let puts = (0..8).map(|_| async { client.kv.clone().put(put.clone()).await });
             for result in futures::future::join_all(puts).await {
                 match result {
-                    Ok(_) => applied += 1,
+                    Ok(_) => applied_puts += 1,
                     Err(status) if status.message().starts_with("the request was executed") => {
-                        applied += 1;
+                        applied_puts += 1;
                         dropped_responses += 1;
                     }
                     Err(status) => assert_eq!(status.message(), "etcdserver: too many requests"),
                 }
             }
             // Retry, because a response can still count against the limit just after the client has received it.
-            let found = retry("the read is admitted", TIMEOUT, || client.get("a"));
-            assert_eq!(found.await.0.unwrap().version, applied);
+            let read = retry("the read is admitted", TIMEOUT, || client.get("a"));
+            assert_eq!(read.await.0.unwrap().version, applied_puts);
         }
     })
     .await;
@@ -264,11 +265,11 @@ async fn a_compacted_watch_is_subtracted_from_the_watch_count_only_once() {
         client.put("a", "1").await.unwrap();
         compact(&client, 2).await;
         let mut stream = WatchStream::open(&client).await.unwrap();
-        let compacted = stream.create(1).await.unwrap();
+        let compacted_watch_id = stream.create(1).await.unwrap();
         assert_eq!(stream.responses.next().await.unwrap().unwrap().compact_revision, 2);
         stream.create(0).await.unwrap();
-        stream.cancel(compacted).await;
-        assert_eq!(stream.create(0).await, Err(REJECTED.to_owned()));
+        stream.cancel(compacted_watch_id).await;
+        assert_eq!(stream.create(0).await, Err(TOO_MANY_REQUESTS.to_owned()));
     })
     .await;
 }

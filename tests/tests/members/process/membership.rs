@@ -19,8 +19,8 @@ use crate::support::{member_id, retry};
 /// etcd rejects membership changes until its members have been connected for five seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn remove(cluster: &Cluster, through: usize, id: u64) {
-    let client = cluster.members[through].client();
+async fn remove(cluster: &Cluster, via_index: usize, id: u64) {
+    let client = cluster.members[via_index].client();
     eventually("the member is removed", CHANGE_TIMEOUT, || async {
         let request = pb::MemberRemoveRequest { id };
         client.cluster.clone().member_remove(request).await.map_err(|error| error.to_string())
@@ -43,23 +43,23 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
         let mut cluster = Cluster::start(server_under_test(), 1).await;
         let load = Load::start(cluster.endpoints(), LoadOptions::default());
         load.wait_for_progress(PROGRESS_WRITES, "writes succeed").await;
-        let mut added = Vec::new();
-        for learner in [true, false] {
-            let (index, id) = cluster.add_member(learner).await;
-            if learner {
+        let mut added_members = Vec::new();
+        for is_learner in [true, false] {
+            let (index, id) = cluster.add_member(is_learner).await;
+            if is_learner {
                 let status = cluster.members[index].client().status().await.unwrap();
                 assert!(status.is_learner);
                 promote(&cluster, id).await;
             }
             load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling up").await;
-            added.push((index, id));
+            added_members.push((index, id));
         }
 
         let members = cluster.members[0].client().members().await.unwrap();
         assert_eq!(members.len(), 3);
         assert!(members.iter().all(|member| !member.is_learner && !member.name.is_empty()));
 
-        for (index, id) in added {
+        for (index, id) in added_members {
             remove(&cluster, 0, id).await;
             let status = cluster.members[index]
                 .wait_for_exit("it was removed from the cluster", CHANGE_TIMEOUT)
@@ -135,17 +135,20 @@ async fn a_learner_serves_only_serializable_reads() {
 async fn member_and_cluster_ids_match_etcd() {
     with_test_timeout(async {
         // IDs are a hash of the peer URLs and the cluster token, so equal flags give equal IDs.
-        let reference = MemberBuilder::new(metastore_tests::Binary::Etcd);
-        let subject_builder = reference.clone();
-        let mut etcd = reference.start().await;
+        let etcd_builder = MemberBuilder::new(metastore_tests::Binary::Etcd);
+        let subject_builder = etcd_builder.clone();
+        let mut etcd = etcd_builder.start().await;
         let expected = etcd.client().status().await.unwrap().header.unwrap();
         let members = etcd.client().members().await.unwrap();
         etcd.kill();
 
         let subject_builder = subject_builder.binary(server_under_test()).data_dir_name("own-data");
         let member: Member = subject_builder.start().await;
-        let got = member.client().status().await.unwrap().header.unwrap();
-        assert_eq!((got.cluster_id, got.member_id), (expected.cluster_id, expected.member_id));
+        let actual = member.client().status().await.unwrap().header.unwrap();
+        assert_eq!(
+            (actual.cluster_id, actual.member_id),
+            (expected.cluster_id, expected.member_id)
+        );
         assert_eq!(member.client().members().await.unwrap(), members);
     })
     .await;
@@ -156,8 +159,8 @@ async fn member_and_cluster_ids_match_etcd() {
 async fn a_bootstrapping_member_does_not_block_its_peers() {
     with_test_timeout(async {
         // This peer accepts connections but never responds, which keeps the member bootstrapping.
-        let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let silent_url = format!("http://{}", silent.local_addr().unwrap());
+        let silent_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let silent_url = format!("http://{}", silent_peer.local_addr().unwrap());
         let builder = MemberBuilder::new(Binary::MetaStore);
         let cluster = vec![
             (builder.member_name().to_owned(), builder.peer_url()),
@@ -165,7 +168,7 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
         ];
         let peer_address = builder.peer_address();
         let member = builder.initial_cluster(cluster).spawn();
-        let (_probe, _) = silent.accept().await.unwrap();
+        let (_probe, _) = silent_peer.accept().await.unwrap();
 
         let mut connection = tokio::net::TcpStream::connect(peer_address).await.unwrap();
         let response = tokio::time::timeout(scaled_timeout(Duration::from_secs(2)), async {
@@ -180,7 +183,11 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
 }
 
 /// Starts a fake peer that reports this cluster version, and a membership of itself and `joining_url`.
-async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'static str) -> String {
+async fn fake_peer(
+    joining_url: String,
+    version: &'static str,
+    downgrade_enabled: &'static str,
+) -> String {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fake_url = format!("http://{}", listener.local_addr().unwrap());
     let members = format!(
@@ -199,7 +206,7 @@ async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'stat
                     "/version" => format!(
                         r#"{{"etcdserver":"3.9.0","etcdcluster":"{version}","storage":"3.7.0"}}"#
                     ),
-                    "/downgrade/enabled" => downgrade.to_owned(),
+                    "/downgrade/enabled" => downgrade_enabled.to_owned(),
                     _ => String::new(),
                 };
                 let response = format!(
@@ -219,7 +226,7 @@ async fn fake_peer(joining_url: String, version: &'static str, downgrade: &'stat
 #[ignore = "needs external tools"]
 async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
     with_test_timeout(async {
-        for (version, downgrade) in [
+        for (version, downgrade_enabled) in [
             ("3.8.0", "false"),
             ("4.0.0", "false"),
             ("2.3.0", "false"),
@@ -231,7 +238,7 @@ async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
             for binary in [Binary::Etcd, server_under_test()] {
                 let builder = MemberBuilder::new(binary).name("joining");
                 let url = builder.peer_url();
-                let peer = fake_peer(url.clone(), version, downgrade).await;
+                let peer = fake_peer(url.clone(), version, downgrade_enabled).await;
                 let members = vec![("old".to_owned(), peer), ("joining".to_owned(), url)];
                 let (status, log) = builder.joining(members).run_until_exit().await;
                 assert!(!status.success(), "{binary:?} joined {version}");
@@ -270,27 +277,27 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let client = cluster.members[0].client();
             client.put("before", "1").await.unwrap();
             let builder = MemberBuilder::new(binary).name("m1");
-            let added = tokio::time::timeout(
+            let add_response = tokio::time::timeout(
                 scaled_timeout(Duration::from_secs(5)),
                 add_voter(&client, builder.peer_url()),
             )
             .await
             .expect("MemberAdd returns immediately")
             .unwrap();
-            assert_eq!(added.members.len(), 2, "{binary:?}");
-            assert!(added.members.iter().all(|member| !member.is_learner));
+            assert_eq!(add_response.members.len(), 2, "{binary:?}");
+            assert!(add_response.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
-            let rejected = add_voter(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
+            let error = add_voter(&client, "http://127.0.0.1:1".to_owned()).await.unwrap_err();
             assert_eq!(
-                rejected.message(),
+                error.message(),
                 "etcdserver: re-configuration failed due to not enough started members",
                 "{binary:?}"
             );
-            let all = vec![
+            let initial_cluster = vec![
                 ("m0".to_owned(), cluster.members[0].builder().peer_url()),
                 ("m1".to_owned(), builder.peer_url()),
             ];
-            cluster.members.push(builder.joining(all).start().await);
+            cluster.members.push(builder.joining(initial_cluster).start().await);
             let second = cluster.members[1].client();
             eventually("both members write and read", CHANGE_TIMEOUT, || async {
                 second.put("a", "1").await.map_err(|error| error.to_string())?;
@@ -301,8 +308,8 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let (before, _) = second.get("before").await.unwrap();
             assert!(before.is_some(), "{binary:?}");
             if binary == Binary::MetaStore {
-                let promoted = "the new member has caught up and is now a voter";
-                wait_for_log(&cluster.members[0], 1, &[promoted]).await;
+                let promotion_message = "the new member has caught up and is now a voter";
+                wait_for_log(&cluster.members[0], 1, &[promotion_message]).await;
             }
             // The new member is a voter, so there is no quorum without it.
             cluster.members[1].kill();
@@ -325,13 +332,13 @@ async fn a_voter_is_added_while_another_is_down() {
         for binary in [Binary::Etcd, server_under_test()] {
             let mut cluster =
                 Cluster::start_with(binary, 3, &["--strict-reconfig-check=false"]).await;
-            let down = (cluster.leader().await + 1) % 3;
-            cluster.members[down].kill();
+            let victim = (cluster.leader().await + 1) % 3;
+            cluster.members[victim].kill();
             let (index, _) = cluster.add_member(false).await;
             let client = cluster.members[index].client();
             retry("three of four members form a quorum", CHANGE_TIMEOUT, || client.put("a", "1"))
                 .await;
-            cluster.members[down].restart().await;
+            cluster.members[victim].restart().await;
             cluster.assert_equal_hashes().await;
         }
     })
@@ -356,25 +363,25 @@ async fn a_joining_member_is_identified_by_the_initial_cluster() {
                 client.cluster.clone().member_add(request.clone()).await
             })
             .await;
-            let added = response.into_inner().member.unwrap();
+            let learner = response.into_inner().member.unwrap();
             let peer_url = |index: usize| cluster.members[index].builder().peer_url();
-            let initial_cluster = |second: String| {
+            let initial_cluster = |m1_url: String| {
                 vec![
                     ("m0".to_owned(), peer_url(0)),
-                    ("m1".to_owned(), second),
+                    ("m1".to_owned(), m1_url),
                     ("joining".to_owned(), builder.peer_url()),
                 ]
             };
-            let wrong = initial_cluster("http://127.0.0.1:1".to_owned());
-            let (status, log) = builder.clone().joining(wrong).run_until_exit().await;
+            let wrong_peers = initial_cluster("http://127.0.0.1:1".to_owned());
+            let (status, log) = builder.clone().joining(wrong_peers).run_until_exit().await;
             assert!(!status.success(), "{binary:?}");
             let reason = "PeerURLs: no match found for existing member";
             assert!(log.contains(reason), "{binary:?}: {log}");
-            let right = initial_cluster(peer_url(1));
-            let member = builder.clone().joining(right).start().await;
+            let correct_peers = initial_cluster(peer_url(1));
+            let member = builder.clone().joining(correct_peers).start().await;
             let status = member.client().status().await.unwrap();
             assert!(status.is_learner, "{binary:?}");
-            assert_eq!(status.header.unwrap().member_id, added.id, "{binary:?}");
+            assert_eq!(status.header.unwrap().member_id, learner.id, "{binary:?}");
         }
     })
     .await;
@@ -401,8 +408,8 @@ async fn lost_and_recovered_peers_are_logged() {
 
 /// Waits until at least `times` log lines contain all of these texts.
 async fn wait_for_log(member: &Member, times: usize, expected: &[&str]) {
-    let reason = format!("the log has {times} lines with {expected:?}");
-    eventually(&reason, CHANGE_TIMEOUT, || async {
+    let condition = format!("the log has {times} lines with {expected:?}");
+    eventually(&condition, CHANGE_TIMEOUT, || async {
         let log = member.log();
         let has_all = |line: &&str| expected.iter().all(|text| line.contains(text));
         let found = log.lines().filter(has_all).count();
@@ -415,8 +422,8 @@ async fn wait_for_log(member: &Member, times: usize, expected: &[&str]) {
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits until a member has been connected to `others` peers for the health interval.
-async fn wait_until_healthy(member: &Member, others: usize) {
-    wait_for_log(member, others, &["peer became active"]).await;
+async fn wait_until_healthy(member: &Member, peer_count: usize) {
+    wait_for_log(member, peer_count, &["peer became active"]).await;
     tokio::time::sleep(HEALTH_INTERVAL).await;
 }
 
@@ -433,24 +440,24 @@ async fn add_voter(client: &Client, peer_url: String) -> Result<pb::MemberAddRes
 async fn membership_changes_are_allowed_after_five_healthy_seconds() {
     with_test_timeout(async {
         for binary in [Binary::Etcd, server_under_test()] {
-            let changes = (0..3).map(|through| async move {
+            let changes = (0..3).map(|via_index| async move {
                 let cluster = Cluster::start_with(binary, 3, &STABLE_LEADER_FLAGS).await;
                 join_all(cluster.members.iter().map(|member| wait_until_healthy(member, 2))).await;
-                let client = cluster.members[through].client();
-                let added = add_voter(&client, "http://127.0.0.1:1".to_owned()).await;
-                let added = added.unwrap_or_else(|status| {
-                    panic!("{binary:?}: MemberAdd via {through} failed: {status}")
+                let client = cluster.members[via_index].client();
+                let add_response = add_voter(&client, "http://127.0.0.1:1".to_owned()).await;
+                let add_response = add_response.unwrap_or_else(|status| {
+                    panic!("{binary:?}: MemberAdd via {via_index} failed: {status}")
                 });
                 // The added member never started, so it can be removed at any time.
                 let remove = |id| {
                     let mut members = client.cluster.clone();
                     async move { members.member_remove(pb::MemberRemoveRequest { id }).await }
                 };
-                remove(added.member.unwrap().id).await.unwrap();
-                let other = member_id(&cluster.members[(through + 1) % 3]).await;
-                let removed = remove(other).await;
-                removed.unwrap_or_else(|status| {
-                    panic!("{binary:?}: MemberRemove via {through} failed: {status}")
+                remove(add_response.member.unwrap().id).await.unwrap();
+                let other_id = member_id(&cluster.members[(via_index + 1) % 3]).await;
+                let remove_response = remove(other_id).await;
+                remove_response.unwrap_or_else(|status| {
+                    panic!("{binary:?}: MemberRemove via {via_index} failed: {status}")
                 });
             });
             join_all(changes).await;
@@ -469,15 +476,17 @@ async fn a_cluster_grows_by_one_member_every_five_seconds() {
             for number in 1..5 {
                 join_all(members.iter().map(|member| wait_until_healthy(member, number - 1))).await;
                 let builder = MemberBuilder::new(binary).name(&format!("m{number}"));
-                let added = add_voter(&members[number - 1].client(), builder.peer_url()).await;
-                added.unwrap_or_else(|status| panic!("{binary:?}: member {number}: {status}"));
-                let mut all: Vec<_> = members
+                let add_response =
+                    add_voter(&members[number - 1].client(), builder.peer_url()).await;
+                add_response
+                    .unwrap_or_else(|status| panic!("{binary:?}: member {number}: {status}"));
+                let mut initial_cluster: Vec<_> = members
                     .iter()
                     .map(|member| member.builder())
                     .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
                     .collect();
-                all.push((builder.member_name().to_owned(), builder.peer_url()));
-                members.push(builder.joining(all).start().await);
+                initial_cluster.push((builder.member_name().to_owned(), builder.peer_url()));
+                members.push(builder.joining(initial_cluster).start().await);
             }
         }
     })
@@ -495,18 +504,19 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         let cluster = Cluster::start_with_options(options, 3).await;
         let leader = cluster.leader().await;
         let members = &cluster.members;
-        let (follower, on_leader) = (members[(leader + 1) % 3].client(), members[leader].client());
+        let (follower, leader_client) =
+            (members[(leader + 1) % 3].client(), members[leader].client());
         let wait_for_member_count = |expected: usize| {
-            let on_leader = on_leader.clone();
+            let leader_client = leader_client.clone();
             async move {
                 eventually("the leader has applied the change", CHANGE_TIMEOUT, || async {
                     let request = pb::MemberListRequest::default();
-                    let listed = on_leader.cluster.clone().member_list(request).await;
-                    let found = listed.map_err(|error| error.to_string())?.into_inner();
-                    if found.members.len() == expected {
+                    let result = leader_client.cluster.clone().member_list(request).await;
+                    let member_list = result.map_err(|error| error.to_string())?.into_inner();
+                    if member_list.members.len() == expected {
                         Ok(())
                     } else {
-                        Err(format!("{} members", found.members.len()))
+                        Err(format!("{} members", member_list.members.len()))
                     }
                 })
                 .await;
@@ -518,15 +528,15 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         join_all(members.iter().map(|member| wait_until_healthy(member, 2))).await;
         relay.set(lossy_link);
         let change = async {
-            let added = add_voter(&follower, "http://127.0.0.1:1".to_owned()).await;
-            let added = added.expect("the member was added");
-            assert_eq!(added.members.len(), 4);
+            let add_response = add_voter(&follower, "http://127.0.0.1:1".to_owned()).await;
+            let add_response = add_response.expect("the member was added");
+            assert_eq!(add_response.members.len(), 4);
             relay.set(lossy_link);
-            let id = added.member.unwrap().id;
+            let id = add_response.member.unwrap().id;
             let mut members = follower.cluster.clone();
-            let removed = members.member_remove(pb::MemberRemoveRequest { id }).await;
-            let removed = removed.expect("the member was removed").into_inner();
-            assert_eq!(removed.members.len(), 3);
+            let remove_response = members.member_remove(pb::MemberRemoveRequest { id }).await;
+            let remove_response = remove_response.expect("the member was removed").into_inner();
+            assert_eq!(remove_response.members.len(), 3);
         };
         let heal = async {
             for expected in [4, 3] {

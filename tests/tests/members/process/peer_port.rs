@@ -90,16 +90,16 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         };
         let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
         // Field 59: a request type from a future version.
-        let unknown = [0xda, 0x03, 0x00];
+        let unknown_command = [0xda, 0x03, 0x00];
         let mut rogue = RoguePeer::handshake(&member, Channel::Application).await;
-        for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown, &[]] {
+        for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown_command, &[]] {
             let response = rogue.propose(term, command).result;
-            let rejected = matches!(response, Some(CallResult::Error(_)));
-            assert!(rejected, "{command:?}: {response:?}");
+            let is_rejected = matches!(response, Some(CallResult::Error(_)));
+            assert!(is_rejected, "{command:?}: {response:?}");
             client.put("b", "1").await.unwrap();
         }
-        let accepted = rogue.propose(term, &put.encode_to_vec()).result;
-        assert_eq!(accepted, Some(CallResult::Body(Bytes::from_static(&[1]))));
+        let valid_response = rogue.propose(term, &put.encode_to_vec()).result;
+        assert_eq!(valid_response, Some(CallResult::Body(Bytes::from_static(&[1]))));
         assert!(client.get("a").await.unwrap().0.is_some());
         member.assert_log_is_clean();
     })
@@ -109,9 +109,9 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_lock_out_peers() {
     with_test_timeout(async {
-        let files = getrlimit(Resource::Nofile);
-        let current = files.maximum;
-        setrlimit(Resource::Nofile, Rlimit { current, ..files }).unwrap();
+        let file_limit = getrlimit(Resource::Nofile);
+        let current = file_limit.maximum;
+        setrlimit(Resource::Nofile, Rlimit { current, ..file_limit }).unwrap();
         let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
@@ -120,13 +120,13 @@ async fn idle_connections_do_not_lock_out_peers() {
             let limit = Rlimit { current: files_max, maximum: files_max };
             prlimit(pid, Resource::Nofile, limit).unwrap();
             let address = member.builder().peer_address();
-            let idle: Vec<_> =
+            let idle_connections: Vec<_> =
                 (0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
             let started = Instant::now();
             RoguePeer::handshake_via(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
             assert!(duration < scaled_timeout(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
-            drop(idle);
+            drop(idle_connections);
         }
     })
     .await;
@@ -152,20 +152,21 @@ async fn large_frames_are_rejected_before_the_handshake() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_http_requests_do_not_lock_out_peers() {
     with_test_timeout(async {
-        let metrics = format!("127.0.0.1:{}", metastore_tests::member::free_port());
+        let metrics_address = format!("127.0.0.1:{}", metastore_tests::member::free_port());
         let builder = metastore_tests::MemberBuilder::new(Binary::MetaStore);
-        let member = builder.flag(format!("--listen-metrics-urls=http://{metrics}")).start().await;
+        let member =
+            builder.flag(format!("--listen-metrics-urls=http://{metrics_address}")).start().await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let pid = Pid::from_raw(member.process_id().unwrap().try_into().unwrap());
         let limit = Rlimit { current: Some(FILES_MAX), maximum: Some(FILES_MAX) };
         prlimit(pid, Resource::Nofile, limit).unwrap();
-        for address in [member.builder().peer_address(), metrics] {
-            let mut unfinished = Vec::new();
+        for address in [member.builder().peer_address(), metrics_address] {
+            let mut stalled_connections = Vec::new();
             for _ in 0..FILES_MAX {
                 let mut stream = TcpStream::connect(&address).unwrap();
                 stream.write_all(b"GET /version HTTP/1.1\r\n").unwrap();
-                unfinished.push(stream);
+                stalled_connections.push(stream);
                 // Let the member accept each connection before opening the next.
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }

@@ -55,14 +55,14 @@ async fn wait_for_snapshot(member: &Member) {
 
 /// The files under `directory` whose names contain `part`, sorted. Skips the `damaged-*` directories, where a repair
 /// keeps the corrupt files.
-fn files(directory: &Path, part: &str) -> Vec<PathBuf> {
+fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap();
         if !entry.path().is_dir() {
-            found.extend(name.contains(part).then(|| entry.path()));
+            found.extend(name.contains(substring).then(|| entry.path()));
         } else if !name.starts_with("damaged-") {
-            found.extend(files(&entry.path(), part));
+            found.extend(files(&entry.path(), substring));
         }
     }
     found.sort();
@@ -110,8 +110,8 @@ fn find_cold_value(directory: &Path) -> Vec<(PathBuf, usize)> {
     found.into_values().collect()
 }
 
-fn damage_sst_files(member: &Path, damage: fn(&Path)) {
-    find_cold_value(&member.join("store")).iter().for_each(|(table, _)| damage(table));
+fn damage_sst_files(member_dir: &Path, damage: fn(&Path)) {
+    find_cold_value(&member_dir.join("store")).iter().for_each(|(table, _)| damage(table));
 }
 
 fn corrupt_cold_value(directory: &Path) {
@@ -124,29 +124,29 @@ fn zero_cold_value(directory: &Path) {
     }
 }
 
-fn segments(member: &Path) -> Vec<PathBuf> {
-    files(&member.join("log"), ".log")
+fn segments(member_dir: &Path) -> Vec<PathBuf> {
+    files(&member_dir.join("log"), ".log")
 }
 
-fn newest_segment(member: &Path) -> PathBuf {
-    segments(member).pop().unwrap()
+fn newest_segment(member_dir: &Path) -> PathBuf {
+    segments(member_dir).pop().unwrap()
 }
 
 /// The end offset of the synced records in the newest segment.
-fn log_end(member: &Path) -> usize {
-    let end = fs::read(member.join("log/end")).unwrap();
+fn log_end(member_dir: &Path) -> usize {
+    let end = fs::read(member_dir.join("log/end")).unwrap();
     u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize
 }
 
-fn zero_last_block(member: &Path) {
-    let from = (log_end(member) - 1) / 512 * 512;
-    edit(&newest_segment(member), |bytes| bytes[from..].fill(0));
+fn zero_last_block(member_dir: &Path) {
+    let block_start = (log_end(member_dir) - 1) / 512 * 512;
+    edit(&newest_segment(member_dir), |bytes| bytes[block_start..].fill(0));
 }
 
 /// Returns the newest file with `part` in its name, from the newest RocksDB directory.
-fn database_file(member: &Path, part: &str) -> PathBuf {
-    let manifest = files(&member.join("store"), "MANIFEST").pop().unwrap();
-    files(manifest.parent().unwrap(), part).pop().unwrap()
+fn database_file(member_dir: &Path, substring: &str) -> PathBuf {
+    let manifest = files(&member_dir.join("store"), "MANIFEST").pop().unwrap();
+    files(manifest.parent().unwrap(), substring).pop().unwrap()
 }
 
 fn copy(from: &Path, to: &Path) {
@@ -162,10 +162,10 @@ fn scrub(member: &Member) -> Output {
 }
 
 /// Makes a system call on these files fail with `EIO`, from when strace has attached until the returned process exits.
-fn inject_eio(member: &Member, call: &str, paths: &[PathBuf]) -> Child {
+fn inject_eio(member: &Member, syscall: &str, paths: &[PathBuf]) -> Child {
     Command::new(binaries::strace())
         .args(["--follow-forks", "--quiet=all", "--output=/dev/null"])
-        .args([format!("--trace={call}"), format!("--inject={call}:error=EIO")])
+        .args([format!("--trace={syscall}"), format!("--inject={syscall}:error=EIO")])
         .arg(format!("--attach={}", member.process_id().unwrap()))
         .args(paths.iter().map(|path| format!("--trace-path={}", path.display())))
         .spawn()
@@ -181,20 +181,20 @@ async fn status_errors(member: &Member) -> Vec<String> {
 }
 
 /// Waits until the member reports no errors and serves the cold value. It must never serve a wrong value.
-async fn assert_heals(member: &Member, what: &str) {
-    eventually(&format!("the member heals: {what}"), TIMEOUT, || async {
+async fn assert_heals(member: &Member, case_name: &str) {
+    eventually(&format!("the member heals: {case_name}"), TIMEOUT, || async {
         let client = member.client();
         let (pair, _) = client.get(COLD_KEY).await.map_err(|error| error.to_string())?;
         assert!(
             pair.is_some_and(|pair| pair.value == cold_value()),
-            "{what}: the member served a wrong value"
+            "{case_name}: the member served a wrong value"
         );
         let errors = client.status().await.map_err(|error| error.to_string())?.errors;
         errors.is_empty().then_some(()).ok_or_else(|| format!("{errors:?}"))
     })
     .await;
-    assert_eq!(readyz(member), 200, "{what}");
-    assert!(!member.log().contains("panicked"), "{what}");
+    assert_eq!(readyz(member), 200, "{case_name}");
+    assert!(!member.log().contains("panicked"), "{case_name}");
 }
 
 /// A test case: its name, whether it increments `metastore_storage_repairs_total`, and a function that corrupts
@@ -206,19 +206,19 @@ async fn assert_cases_heal(mut cluster: Cluster, cases: &[Case]) {
     let options =
         LoadOptions { clients: 2, pause: Duration::from_millis(50), ..LoadOptions::default() };
     let load = Load::start(cluster.endpoints(), options);
-    for (number, (what, needs_repair, damage)) in cases.iter().enumerate() {
+    for (number, (case_name, needs_repair, damage)) in cases.iter().enumerate() {
         let member = &mut cluster.members[number % 3];
-        let repairs = member.metric("metastore_storage_repairs_total");
+        let repairs_before = member.metric("metastore_storage_repairs_total");
         member.terminate().await;
         damage(&member.data_dir().join("member"));
         member.respawn();
-        load.wait_for_progress(5, what).await;
-        assert_heals(member, what).await;
-        let repaired = member.metric("metastore_storage_repairs_total") - repairs;
+        load.wait_for_progress(5, case_name).await;
+        assert_heals(member, case_name).await;
+        let new_repairs = member.metric("metastore_storage_repairs_total") - repairs_before;
         // After a slow restart, a snapshot can replace the store before its corrupt block is read.
         let log = member.log();
         if log.contains("detected storage corruption") || !log.contains("applied snapshot") {
-            assert_eq!(repaired, f64::from(u8::from(*needs_repair)), "{what}");
+            assert_eq!(new_repairs, f64::from(u8::from(*needs_repair)), "{case_name}");
         }
     }
     // The longest write outage depends on the machine, so it is only printed.
@@ -257,20 +257,20 @@ async fn a_damaged_log_heals() {
         }
         cluster.assert_equal_hashes().await;
         let cases: &[Case] = &[
-            ("newest segment deleted", true, |member| {
-                assert!(segments(member).len() > 1);
-                remove(&newest_segment(member));
+            ("newest segment deleted", true, |dir| {
+                assert!(segments(dir).len() > 1);
+                remove(&newest_segment(dir));
             }),
-            ("oldest segment deleted", true, |member| remove(&segments(member)[0])),
-            ("zeroed block in an old segment", true, |member| zero_cold_value(&member.join("log"))),
-            ("flipped bit in an old entry", true, |member| corrupt_cold_value(&member.join("log"))),
-            ("flipped bit in the last entry", true, |member| {
-                flip_bit(&newest_segment(member), log_end(member) - 1);
+            ("oldest segment deleted", true, |dir| remove(&segments(dir)[0])),
+            ("zeroed block in an old segment", true, |dir| zero_cold_value(&dir.join("log"))),
+            ("flipped bit in an old entry", true, |dir| corrupt_cold_value(&dir.join("log"))),
+            ("flipped bit in the last entry", true, |dir| {
+                flip_bit(&newest_segment(dir), log_end(dir) - 1);
             }),
             ("zeroed last block", true, zero_last_block),
-            ("file truncated", true, |member| truncate(&newest_segment(member))),
-            ("flipped bit in the header", true, |member| flip_bit(&newest_segment(member), 8)),
-            ("log deleted", true, |member| fs::remove_dir_all(member.join("log")).unwrap()),
+            ("file truncated", true, |dir| truncate(&newest_segment(dir))),
+            ("flipped bit in the header", true, |dir| flip_bit(&newest_segment(dir), 8)),
+            ("log deleted", true, |dir| fs::remove_dir_all(dir.join("log")).unwrap()),
         ];
         assert_cases_heal(cluster, cases).await;
     })
@@ -281,21 +281,19 @@ async fn a_damaged_log_heals() {
 async fn a_damaged_store_heals() {
     with_test_timeout(async {
         let cases: &[Case] = &[
-            ("flipped bit in a value", true, |member| corrupt_cold_value(&member.join("store"))),
-            ("zeroed block", true, |member| zero_cold_value(&member.join("store"))),
-            ("table file truncated", true, |member| damage_sst_files(member, truncate)),
-            ("table file deleted", true, |member| damage_sst_files(member, remove)),
-            ("flipped bit in MANIFEST", true, |member| {
-                flip_bit(&database_file(member, "MANIFEST"), 20)
+            ("flipped bit in a value", true, |dir| corrupt_cold_value(&dir.join("store"))),
+            ("zeroed block", true, |dir| zero_cold_value(&dir.join("store"))),
+            ("table file truncated", true, |dir| damage_sst_files(dir, truncate)),
+            ("table file deleted", true, |dir| damage_sst_files(dir, remove)),
+            ("flipped bit in MANIFEST", true, |dir| flip_bit(&database_file(dir, "MANIFEST"), 20)),
+            ("MANIFEST deleted", true, |dir| remove(&database_file(dir, "MANIFEST"))),
+            ("flipped bit in RocksDB's CURRENT", true, |dir| {
+                flip_middle_bit(&database_file(dir, "CURRENT"))
             }),
-            ("MANIFEST deleted", true, |member| remove(&database_file(member, "MANIFEST"))),
-            ("flipped bit in RocksDB's CURRENT", true, |member| {
-                flip_middle_bit(&database_file(member, "CURRENT"))
-            }),
-            ("RocksDB's CURRENT deleted", true, |member| remove(&database_file(member, "CURRENT"))),
-            ("store and snapshot deleted", true, |member| {
-                fs::remove_dir_all(member.join("store")).unwrap();
-                fs::remove_dir_all(member.join("snapshot")).unwrap();
+            ("RocksDB's CURRENT deleted", true, |dir| remove(&database_file(dir, "CURRENT"))),
+            ("store and snapshot deleted", true, |dir| {
+                fs::remove_dir_all(dir.join("store")).unwrap();
+                fs::remove_dir_all(dir.join("snapshot")).unwrap();
             }),
         ];
         assert_cases_heal(filled_cluster(EARLY_PURGE_FLAGS).await, cases).await;
@@ -327,28 +325,26 @@ async fn damaged_metadata_heals_without_a_repair() {
     with_test_timeout(async {
         let cases: &[Case] = &[
             // Cases rotate over three members. This one creates store/CURRENT, which the 4th and 7th cases damage.
-            ("store deleted", false, |member| fs::remove_dir_all(member.join("store")).unwrap()),
-            ("flipped digit in the identity", false, |member| {
-                edit(&member.join("identity.json"), |bytes| {
-                    let first = bytes.iter().position(u8::is_ascii_digit).unwrap();
-                    bytes[first + 9] ^= 1;
+            ("store deleted", false, |dir| fs::remove_dir_all(dir.join("store")).unwrap()),
+            ("flipped digit in the identity", false, |dir| {
+                edit(&dir.join("identity.json"), |bytes| {
+                    let first_digit = bytes.iter().position(u8::is_ascii_digit).unwrap();
+                    bytes[first_digit + 9] ^= 1;
                 });
             }),
-            ("identity truncated", false, |member| truncate(&member.join("identity.json"))),
-            ("flipped bit in store/CURRENT", false, |member| {
-                flip_middle_bit(&member.join("store/CURRENT"))
+            ("identity truncated", false, |dir| truncate(&dir.join("identity.json"))),
+            ("flipped bit in store/CURRENT", false, |dir| {
+                flip_middle_bit(&dir.join("store/CURRENT"))
             }),
-            ("identity deleted", false, |member| remove(&member.join("identity.json"))),
-            ("flipped bit in COMPLETE", false, |member| {
-                files(&member.join("snapshot"), "COMPLETE")
+            ("identity deleted", false, |dir| remove(&dir.join("identity.json"))),
+            ("flipped bit in COMPLETE", false, |dir| {
+                files(&dir.join("snapshot"), "COMPLETE")
                     .iter()
                     .for_each(|marker| flip_bit(marker, 3));
             }),
-            ("store/CURRENT deleted", false, |member| remove(&member.join("store/CURRENT"))),
-            ("health record truncated", false, |member| truncate(&member.join("health.json"))),
-            ("snapshot deleted", false, |member| {
-                fs::remove_dir_all(member.join("snapshot")).unwrap()
-            }),
+            ("store/CURRENT deleted", false, |dir| remove(&dir.join("store/CURRENT"))),
+            ("health record truncated", false, |dir| truncate(&dir.join("health.json"))),
+            ("snapshot deleted", false, |dir| fs::remove_dir_all(dir.join("snapshot")).unwrap()),
         ];
         assert_cases_heal(filled_cluster(EARLY_PURGE_FLAGS).await, cases).await;
     })
@@ -360,15 +356,15 @@ async fn a_member_with_the_memory_engine_heals() {
     with_test_timeout(async {
         let flags = [EARLY_PURGE_FLAGS, &["--engine=memory"]].concat();
         let cases: &[Case] = &[
-            ("flipped bit in the snapshot", true, |member| {
-                files(&member.join("snapshot"), "memory")
+            ("flipped bit in the snapshot", true, |dir| {
+                files(&dir.join("snapshot"), "memory")
                     .iter()
                     .for_each(|file| flip_middle_bit(file));
             }),
             // The vote is the first record after the segment header.
-            ("flipped bit in the vote", true, |member| flip_bit(&newest_segment(member), 128 + 24)),
-            ("zeroed block in the log, later entries follow", true, |member| {
-                edit(&newest_segment(member), |bytes| bytes[512..1024].fill(0));
+            ("flipped bit in the vote", true, |dir| flip_bit(&newest_segment(dir), 128 + 24)),
+            ("zeroed block in the log, later entries follow", true, |dir| {
+                edit(&newest_segment(dir), |bytes| bytes[512..1024].fill(0));
             }),
         ];
         assert_cases_heal(filled_cluster(&flags).await, cases).await;
@@ -382,16 +378,16 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
     with_test_timeout(async {
         let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
         let leader = cluster.leader().await;
-        let data = cluster.members[leader].data_dir().to_owned();
-        corrupt_cold_value(&data.join("member/snapshot"));
-        let (added, _) = cluster.add_member(false).await;
-        assert!(cluster.members[added].metric("metastore_snapshots_rejected_total") >= 1.0);
+        let data_dir = cluster.members[leader].data_dir().to_owned();
+        corrupt_cold_value(&data_dir.join("member/snapshot"));
+        let (new_index, _) = cluster.add_member(false).await;
+        assert!(cluster.members[new_index].metric("metastore_snapshots_rejected_total") >= 1.0);
         wait_for_log(&cluster.members[leader], &["finished storage repair"]).await;
         for member in &cluster.members {
             assert_heals(member, "after the snapshot").await;
             assert!(scrub(member).status.success());
         }
-        assert!(data.join("member/damaged-1/store").is_dir());
+        assert!(data_dir.join("member/damaged-1/store").is_dir());
         let alarms =
             cluster.members[0].client().maintenance.alarm(pb::AlarmRequest::default()).await;
         assert_eq!(alarms.unwrap().into_inner().alarms, []);
@@ -403,17 +399,17 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
 async fn a_scrub_detects_corruption_in_cold_data() {
     with_test_timeout(async {
         let cluster = filled_cluster(&["--scrub-interval=1s"]).await;
-        for (member, part) in cluster.members.iter().zip(["log", "store"]) {
+        for (member, subdirectory) in cluster.members.iter().zip(["log", "store"]) {
             let filled_at = metastore_telemetry::recent::now();
             // Wait for a scrub, because it flushes the store, which puts the cold value into an SST file.
             eventually("a scrub passes", TIMEOUT, || async {
-                let at = member.metric("metastore_scrub_last_success_timestamp_seconds");
-                (at > filled_at + 1.0).then_some(()).ok_or_else(String::new)
+                let scrubbed_at = member.metric("metastore_scrub_last_success_timestamp_seconds");
+                (scrubbed_at > filled_at + 1.0).then_some(()).ok_or_else(String::new)
             })
             .await;
-            corrupt_cold_value(&member.data_dir().join("member").join(part));
+            corrupt_cold_value(&member.data_dir().join("member").join(subdirectory));
             wait_for_log(member, &["finished storage repair"]).await;
-            assert_heals(member, part).await;
+            assert_heals(member, subdirectory).await;
         }
     })
     .await;
@@ -453,15 +449,15 @@ async fn a_member_with_a_stale_data_directory_catches_up() {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        let (data, backup) =
+        let (data_dir, backup) =
             (cluster.members[victim].data_dir().to_owned(), tempfile::tempdir().unwrap());
         cluster.members[victim].kill();
-        copy(&data, backup.path());
+        copy(&data_dir, backup.path());
         cluster.members[victim].restart().await;
         fill(&cluster.members[victim]).await;
         cluster.members[victim].kill();
-        fs::remove_dir_all(&data).unwrap();
-        copy(backup.path(), &data);
+        fs::remove_dir_all(&data_dir).unwrap();
+        copy(backup.path(), &data_dir);
         cluster.members[victim].restart().await;
         assert_heals(&cluster.members[victim], "stale data directory").await;
         assert!(cluster.members[victim].log().contains("has lost log entries"));
@@ -480,17 +476,17 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
-        let data = cluster.members[victim].data_dir().to_owned();
+        let data_dir = cluster.members[victim].data_dir().to_owned();
         let backup = tempfile::tempdir().unwrap();
         cluster.members[victim].kill();
-        copy(&data, backup.path());
+        copy(&data_dir, backup.path());
         cluster.members[victim].restart().await;
         cluster.members[lagging].kill();
         cluster.members[victim].client().put("last", "write").await.unwrap();
         cluster.members[victim].kill();
         cluster.members[leader].terminate().await;
-        fs::remove_dir_all(&data).unwrap();
-        copy(backup.path(), &data);
+        fs::remove_dir_all(&data_dir).unwrap();
+        copy(backup.path(), &data_dir);
         cluster.members[victim].respawn();
         cluster.members[lagging].restart().await;
         let old_leader = &mut cluster.members[leader];
@@ -514,9 +510,9 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
         let mut cluster = filled_cluster(&[]).await;
         let leader = cluster.leader().await;
         let (victim, third) = ((leader + 1) % 3, (leader + 2) % 3);
-        let data = cluster.members[victim].data_dir().to_owned();
+        let data_dir = cluster.members[victim].data_dir().to_owned();
         cluster.members[victim].kill();
-        fs::remove_dir_all(&data).unwrap();
+        fs::remove_dir_all(&data_dir).unwrap();
         cluster.members[victim].respawn();
         let status =
             cluster.members[victim].wait_for_exit("it was already bootstrapped", TIMEOUT).await;
@@ -616,11 +612,8 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
         assert_eq!(member.client().get(COLD_KEY).await.unwrap_err().code(), Code::Unavailable);
         member.kill();
         member.restart().await;
-        let reported = status_errors(&member).await.concat();
-        assert!(
-            reported.starts_with(CORRUPT) && reported.contains("restore a snapshot"),
-            "{reported}"
-        );
+        let errors = status_errors(&member).await.concat();
+        assert!(errors.starts_with(CORRUPT) && errors.contains("restore a snapshot"), "{errors}");
         assert_eq!(readyz(&member), 503);
         assert_eq!(member.metric("metastore_storage_corrupt"), 1.0);
         assert!(member.client().get("key39").await.unwrap().0.is_some());
@@ -648,11 +641,11 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
 
         member.terminate().await;
         corrupt_cold_value(&directory.join("log"));
-        let before = files(&directory.join("log"), "");
+        let files_before = files(&directory.join("log"), "");
         member.respawn();
         assert!(!member.wait_for_exit("its log is corrupt", TIMEOUT).await.success());
         assert!(member.log().contains("restore a snapshot, or salvage"));
-        assert_eq!(files(&directory.join("log"), ""), before);
+        assert_eq!(files(&directory.join("log"), ""), files_before);
 
         // The salvage procedure from docs/self-healing.md.
         fs::rename(directory.join("log"), directory.join("log.corrupt")).unwrap();
@@ -742,13 +735,13 @@ async fn a_running_member_repairs_its_log_while_another_is_down() {
 async fn wrong_options_are_not_mistaken_for_corruption() {
     with_test_timeout(async {
         let log = tempfile::tempdir().unwrap();
-        let wal_directory = format!("--wal-dir={}", log.path().display());
-        let mut member = single_member(&[EARLY_PURGE_FLAGS, &[&wal_directory]].concat()).await;
+        let wal_flag = format!("--wal-dir={}", log.path().display());
+        let mut member = single_member(&[EARLY_PURGE_FLAGS, &[&wal_flag]].concat()).await;
         wait_for_snapshot(&member).await;
         member.terminate().await;
         for (flags, advice) in [
             (&[][..], "start with the previous --wal-dir"),
-            (&[&*wal_directory, "--engine=memory"], "start with --engine=rocksdb"),
+            (&[&*wal_flag, "--engine=memory"], "start with --engine=rocksdb"),
         ] {
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
             let (status, log) = flags
@@ -772,14 +765,14 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
         let mut cluster = filled_cluster(&[]).await;
         cluster.members.iter_mut().for_each(Member::kill);
         let member = &mut cluster.members[0];
-        let data = member.data_dir().to_owned();
-        segments(&data.join("member")).iter().for_each(|segment| remove(segment));
+        let data_dir = member.data_dir().to_owned();
+        segments(&data_dir.join("member")).iter().for_each(|segment| remove(segment));
         let mut inspect = Command::new(binaries::metastorectl().with_file_name("metastoreutl"));
-        assert!(!inspect.arg("inspect").arg(&data).output().unwrap().status.success());
-        let forced =
-            MemberBuilder::new(Binary::MetaStore).data_dir(&data).flag("--force-new-cluster");
+        assert!(!inspect.arg("inspect").arg(&data_dir).output().unwrap().status.success());
+        let force_new_cluster =
+            MemberBuilder::new(Binary::MetaStore).data_dir(&data_dir).flag("--force-new-cluster");
         assert!(
-            forced
+            force_new_cluster
                 .run_until_exit()
                 .await
                 .1

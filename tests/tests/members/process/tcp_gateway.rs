@@ -17,17 +17,17 @@ async fn the_gateway_routes_clients_to_live_members() {
         let member = Member::start(server_under_test()).await;
         for binary in [Binary::Etcd, server_under_test()] {
             // Every other connection is first routed to this dead address.
-            let dead = format!("127.0.0.1:{}", free_port());
-            let listen = format!("127.0.0.1:{}", free_port());
+            let dead_address = format!("127.0.0.1:{}", free_port());
+            let listen_address = format!("127.0.0.1:{}", free_port());
             let child = Command::new(binary.path())
                 // Flags are accepted both before and after `start`.
-                .args(["gateway", "--listen-addr", &listen, "start"])
-                .arg(format!("--endpoints={dead},{}", member.endpoint()))
+                .args(["gateway", "--listen-addr", &listen_address, "start"])
+                .arg(format!("--endpoints={dead_address},{}", member.endpoint()))
                 .stderr(Stdio::null())
                 .spawn()
                 .unwrap();
             let _gateway = KillOnDrop(child);
-            let endpoint = format!("http://{listen}");
+            let endpoint = format!("http://{listen_address}");
             for _ in 0..4 {
                 let client = Client::new(&endpoint);
                 retry("the gateway listens", Duration::from_secs(10), || {

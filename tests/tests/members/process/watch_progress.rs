@@ -23,11 +23,11 @@ pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse
 async fn reading_a_watched_prefix_triggers_progress() {
     with_test_timeout(async {
         let member = Member::start(Binary::MetaStore).await;
-        let (client, other) = (member.client(), member.client());
+        let (client, other_client) = (member.client(), member.client());
         let mut watch = watch(&client).await;
         for _ in 0..10 {
             // An unwatched key, so that only a progress notification can report the revision.
-            other.put("/nodes/a", "").await.unwrap();
+            other_client.put("/nodes/a", "").await.unwrap();
             let (_, revision) = client.get("/pods/").await.unwrap();
             let progress = watch.message().await.unwrap().unwrap();
             assert!(progress.events.is_empty());
@@ -78,16 +78,16 @@ async fn other_reads_trigger_no_progress() {
         for is_enabled in [true, false] {
             let flag = format!("--enable-early-watch-progress={is_enabled}");
             let member = MemberBuilder::new(Binary::MetaStore).flag(flag).start().await;
-            let (client, other) = (member.client(), member.client());
+            let (client, other_client) = (member.client(), member.client());
             let mut watch = watch(&client).await;
-            other.put("/nodes/a", "").await.unwrap();
-            other.get("/pods/").await.unwrap();
+            other_client.put("/nodes/a", "").await.unwrap();
+            other_client.get("/pods/").await.unwrap();
             client.get("/nodes/").await.unwrap();
             client.get_serializable("/pods/").await.unwrap();
             if !is_enabled {
                 client.get("/pods/").await.unwrap();
             }
-            other.put("/pods/a", "").await.unwrap();
+            other_client.put("/pods/a", "").await.unwrap();
             let first = watch.message().await.unwrap().unwrap();
             assert_eq!(first.events.len(), 1, "{first:?}");
         }

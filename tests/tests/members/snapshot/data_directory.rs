@@ -45,10 +45,10 @@ fn assert_owner_only(path: &Path) {
 
 /// MetaStore creates placeholders at etcd's database and WAL paths, because k0s and RKE2 check that these exist.
 /// Copying the database placeholder must fail, so that a script cannot mistake the copy for a backup.
-fn assert_placeholders(data: &Path) {
-    let database = data.join("member/snap/db");
+fn assert_placeholders(data_dir: &Path) {
+    let database = data_dir.join("member/snap/db");
     assert!(!database.metadata().unwrap().is_dir());
-    assert!(data.join("member/wal").is_dir());
+    assert!(data_dir.join("member/wal").is_dir());
     assert!(!try_run(Path::new("cp"), &[to_str(&database), "/dev/null"]).success);
 }
 
@@ -58,18 +58,18 @@ async fn a_data_directory_is_owner_only_and_has_placeholders_that_cannot_be_copi
         let dir = TestDir::new();
         let file = dir.path("s.db");
         let mut member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
-        let data = member.data_dir().to_owned();
+        let data_dir = member.data_dir().to_owned();
         restore(&metastoreutl(), &file, member.builder(), &dir.path("restored"), &[]);
-        for data in [&data, &dir.path("restored")] {
-            assert_placeholders(data);
-            assert_owner_only(data);
+        for data_dir in [&data_dir, &dir.path("restored")] {
+            assert_placeholders(data_dir);
+            assert_owner_only(data_dir);
         }
         // Simulate a directory from an earlier build, which had no placeholders.
         for name in ["member/snap", "member/wal"] {
-            fs::remove_dir_all(data.join(name)).unwrap();
+            fs::remove_dir_all(data_dir.join(name)).unwrap();
         }
         member.restart().await;
-        assert_placeholders(&data);
+        assert_placeholders(&data_dir);
     })
     .await;
 }
@@ -86,21 +86,21 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
             let builder = MemberBuilder::new(Binary::MetaStore);
             let builder = flags.iter().fold(builder, |builder, flag| builder.flag(*flag));
             let member = member_and_snapshot(builder.clone(), &file).await;
-            let data = member.data_dir();
+            let data_dir = member.data_dir();
             let etcd = builder.clone().binary(Binary::Etcd);
             assert_start_fails(&etcd, &[]).await;
             // Simulate a copy made with tar, which skips this placeholder because it is a socket.
-            fs::remove_file(data.join("member/snap/db")).unwrap();
+            fs::remove_file(data_dir.join("member/snap/db")).unwrap();
             assert_start_fails(&etcd, &[]).await;
             assert_eq!(value_after_start(&builder).await, "new");
-            assert_placeholders(data);
+            assert_placeholders(data_dir);
 
             // etcd also rejects a directory that metastoreutl has just restored, and an etcd directory that MetaStore
             // has imported.
             for (binary, is_imported) in [(metastoreutl(), false), (tool("etcdutl"), true)] {
-                fs::remove_dir_all(data).unwrap();
+                fs::remove_dir_all(data_dir).unwrap();
                 let _ = fs::remove_dir_all(&wal_path);
-                restore(&binary, &file, &builder, data, &flags);
+                restore(&binary, &file, &builder, data_dir, &flags);
                 if is_imported {
                     value_after_start(&builder).await;
                 }
@@ -117,27 +117,27 @@ async fn etcd_rejects_the_directory_and_leaves_it_usable() {
 async fn an_etcd_restore_over_the_old_directory_is_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let (file, restored) = (dir.path("s.db"), dir.path("restored"));
+        let (file, restored_dir) = (dir.path("s.db"), dir.path("restored"));
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
-        let (builder, data) = (member.builder(), member.data_dir());
-        restore(&tool("etcdutl"), &file, builder, &restored, &[]);
+        let (builder, data_dir) = (member.builder(), member.data_dir());
+        restore(&tool("etcdutl"), &file, builder, &restored_dir, &[]);
         // `cp` copies the WAL, but may fail to overwrite the database placeholder.
-        try_run(Path::new("cp"), &["-r", to_str(&restored.join("member")), to_str(data)]);
+        try_run(Path::new("cp"), &["-r", to_str(&restored_dir.join("member")), to_str(data_dir)]);
         assert_start_fails(builder, &["two stores", "member/store", "member/wal/0"]).await;
-        copy_over(&restored, data);
+        copy_over(&restored_dir, data_dir);
         assert_start_fails(builder, &["two stores", "member/store", "member/snap/db"]).await;
 
-        let identity = data.join("member/identity.json");
+        let identity = data_dir.join("member/identity.json");
         fs::rename(&identity, dir.path("identity")).unwrap();
         assert_start_fails(builder, &["two stores", "member/store", "member/snap/db"]).await;
         fs::rename(dir.path("identity"), &identity).unwrap();
 
         for name in ["member/snap", "member/wal"] {
-            fs::remove_dir_all(data.join(name)).unwrap();
+            fs::remove_dir_all(data_dir.join(name)).unwrap();
         }
         assert_eq!(value_after_start(builder).await, "new");
-        fs::remove_file(data.join("member/snap/db")).unwrap();
-        fs::copy(&file, data.join("member/snap/db")).unwrap();
+        fs::remove_file(data_dir.join("member/snap/db")).unwrap();
+        fs::copy(&file, data_dir.join("member/snap/db")).unwrap();
         assert_start_fails(builder, &["two stores", "member/snap/db"]).await;
     })
     .await;
@@ -147,23 +147,27 @@ async fn an_etcd_restore_over_the_old_directory_is_rejected() {
 async fn one_data_directory_copied_over_another_is_rejected() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let (file, restored, copy) = (dir.path("s.db"), dir.path("restored"), dir.path(""));
+        let (file, restored_dir, copy) = (dir.path("s.db"), dir.path("restored"), dir.path(""));
         let member = member_and_snapshot(MemberBuilder::new(Binary::MetaStore), &file).await;
-        let (builder, data) = (member.builder(), member.data_dir());
-        restore(&metastoreutl(), &file, builder, &restored, &[]);
+        let (builder, data_dir) = (member.builder(), member.data_dir());
+        restore(&metastoreutl(), &file, builder, &restored_dir, &[]);
 
         // Combine the restored data directory with the old Raft log.
-        let old_log = format!("--wal-dir={}", to_str(&data.join("member/log")));
-        assert_start_fails(&builder.clone().data_dir(&restored).flag(old_log), &["two logs"]).await;
+        let old_wal_flag = format!("--wal-dir={}", to_str(&data_dir.join("member/log")));
+        assert_start_fails(
+            &builder.clone().data_dir(&restored_dir).flag(old_wal_flag),
+            &["two logs"],
+        )
+        .await;
 
         // Try both a stale copy of the same directory and a restored one.
-        copy_over(data, &copy);
-        for other in [&copy, &restored] {
+        copy_over(data_dir, &copy);
+        for other in [&copy, &restored_dir] {
             assert_eq!(value_after_start(builder).await, "new");
-            copy_over(other, data);
+            copy_over(other, data_dir);
             assert_start_fails(builder, &["two stores", "marker-"]).await;
-            fs::remove_dir_all(data.join("member")).unwrap();
-            copy_over(&copy, data);
+            fs::remove_dir_all(data_dir.join("member")).unwrap();
+            copy_over(&copy, data_dir);
         }
     })
     .await;

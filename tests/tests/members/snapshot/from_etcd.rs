@@ -49,10 +49,10 @@ async fn our_member_starts_from_a_directory_that_etcdutl_restored() {
 
             let revision = ours.client().put("after", "restore").await.unwrap();
             assert_eq!(revision, expected.revision + 1);
-            let after = StoreSummary::fetch(&ours.client()).await;
+            let after_write = StoreSummary::fetch(&ours.client()).await;
             ours.kill();
             ours.restart().await;
-            assert_eq!(StoreSummary::fetch(&ours.client()).await, after, "{engine}");
+            assert_eq!(StoreSummary::fetch(&ours.client()).await, after_write, "{engine}");
             ours.assert_log_is_clean();
         }
     })
@@ -89,9 +89,10 @@ async fn three_members_start_from_one_snapshot() {
         let builders: Vec<_> = (0..3)
             .map(|number| MemberBuilder::new(Binary::MetaStore).name(&format!("m{number}")))
             .collect();
-        let all = peers(&builders);
-        let cluster: Vec<_> = all.iter().map(|(name, url)| format!("{name}={url}")).collect();
-        let cluster = format!("--initial-cluster={}", cluster.join(","));
+        let initial_cluster = peers(&builders);
+        let cluster_flag: Vec<_> =
+            initial_cluster.iter().map(|(name, url)| format!("{name}={url}")).collect();
+        let cluster_flag = format!("--initial-cluster={}", cluster_flag.join(","));
         let mut members = Vec::new();
         for (number, builder) in builders.into_iter().enumerate() {
             let data = dir.path(&format!("m{number}"));
@@ -100,8 +101,8 @@ async fn three_members_start_from_one_snapshot() {
                 0 => metastoreutl(),
                 _ => tool("etcdutl"),
             };
-            restore(&binary, &file, &builder, &data, &[&cluster]);
-            members.push(builder.data_dir(&data).initial_cluster(all.clone()).spawn());
+            restore(&binary, &file, &builder, &data, &[&cluster_flag]);
+            members.push(builder.data_dir(&data).initial_cluster(initial_cluster.clone()).spawn());
         }
         for member in &mut members {
             member.ready().await;
@@ -114,9 +115,9 @@ async fn three_members_start_from_one_snapshot() {
         members[1].kill();
         members[0].client().put("after", "two members").await.unwrap();
         members[1].restart().await;
-        let after = StoreSummary::fetch(&members[0].client()).await;
+        let after_write = StoreSummary::fetch(&members[0].client()).await;
         for member in &members {
-            wait_for_store(member, &after).await;
+            wait_for_store(member, &after_write).await;
         }
     })
     .await;
@@ -185,16 +186,20 @@ async fn the_directory_of_a_running_etcd_is_not_imported() {
         let etcd = Member::start(Binary::Etcd).await;
         let (source, target) = (to_str(etcd.data_dir()), dir.path("ours"));
         let migrate = ["migrate", "--from-etcd", source, "--data-dir", to_str(&target)];
-        let copy = try_run(&metastoreutl(), &migrate);
-        assert!(!copy.success && copy.stderr.contains("stop etcd first"), "{}", copy.stderr);
+        let migration = try_run(&metastoreutl(), &migrate);
+        assert!(
+            !migration.success && migration.stderr.contains("stop etcd first"),
+            "{}",
+            migration.stderr
+        );
 
-        let [client, peer] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
+        let [client_url, peer_url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", free_port()));
         let mut server = tokio::process::Command::new(Binary::MetaStore.path());
-        server.args(["--data-dir", source, "--listen-peer-urls", &peer]);
-        server.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        let in_place = server.kill_on_drop(true).output().await.unwrap();
-        let log = String::from_utf8_lossy(&in_place.stderr);
-        assert!(!in_place.status.success() && log.contains("stop etcd first"), "{log}");
+        server.args(["--data-dir", source, "--listen-peer-urls", &peer_url]);
+        server.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
+        let in_place_import = server.kill_on_drop(true).output().await.unwrap();
+        let log = String::from_utf8_lossy(&in_place_import.stderr);
+        assert!(!in_place_import.status.success() && log.contains("stop etcd first"), "{log}");
         assert!(etcd.data_dir().join("member/snap/db").is_file());
     })
     .await;
@@ -208,11 +213,11 @@ async fn migrate_copies_a_stopped_etcd_member() {
         let mut etcd = filled_etcd().await;
         let expected = StoreSummary::fetch(&etcd.client()).await;
         etcd.terminate().await;
-        let inspected = run(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
-        let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
-        assert_eq!(inspected["kind"], "etcd data directory");
-        assert_eq!(inspected["revision"], expected.revision);
-        assert_eq!(inspected["index"], inspected["appliedIndex"]);
+        let report = run(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
+        let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+        assert_eq!(report["kind"], "etcd data directory");
+        assert_eq!(report["revision"], expected.revision);
+        assert_eq!(report["index"], report["appliedIndex"]);
         let data = dir.path("ours");
         run(
             &metastoreutl(),
@@ -224,12 +229,12 @@ async fn migrate_copies_a_stopped_etcd_member() {
         // The source is unchanged.
         etcd.restart().await;
         assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
-        let again = try_run(
+        let second_run = try_run(
             &metastoreutl(),
             &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
         );
-        assert!(!again.success);
-        assert!(again.stderr.contains("not empty"), "{}", again.stderr);
+        assert!(!second_run.success);
+        assert!(second_run.stderr.contains("not empty"), "{}", second_run.stderr);
     })
     .await;
 }

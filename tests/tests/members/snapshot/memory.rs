@@ -48,10 +48,10 @@ struct MemorySampler {
 impl MemorySampler {
     fn start(process: u32) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
-        let stopped = Arc::clone(&stop);
+        let should_stop = Arc::clone(&stop);
         let sampler = std::thread::spawn(move || {
             let mut peak = 0;
-            while !stopped.load(Ordering::Relaxed)
+            while !should_stop.load(Ordering::Relaxed)
                 && let Some(bytes) = process_resident_bytes(process)
             {
                 peak = peak.max(bytes);
@@ -95,13 +95,13 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
         let member = start_metastore("rocksdb").await;
         let client = member.client();
         fill(&client, bytes).await;
-        let before = resident_bytes(&member);
+        let rss_before = resident_bytes(&member);
         let started = std::time::Instant::now();
         let mut stream =
             client.maintenance.clone().snapshot(pb::SnapshotRequest {}).await.unwrap().into_inner();
         let mut received = 0;
         let mut messages = 0u64;
-        let mut peak = before;
+        let mut peak = rss_before;
         while let Some(message) = stream.message().await.unwrap() {
             received += message.blob.len();
             messages += 1;
@@ -111,9 +111,9 @@ async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
             }
         }
         peak = peak.max(resident_bytes(&member));
-        let growth = peak - before;
+        let growth = peak - rss_before;
         println!(
-            "snapshot of {received} bytes in {:?}: memory use grew by {growth} bytes from {before}",
+            "snapshot of {received} bytes in {:?}: memory use grew by {growth} bytes from {rss_before}",
             started.elapsed()
         );
         assert!(received > bytes, "the snapshot contains all data");
@@ -149,11 +149,11 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
         let started = std::time::Instant::now();
         let mut ours = builder.data_dir(&data).spawn();
-        let memory = MemorySampler::start(ours.process_id().expect("the member is running"));
+        let sampler = MemorySampler::start(ours.process_id().expect("the member is running"));
         ours.ready().await;
         let duration = started.elapsed();
         let summary = StoreSummary::fetch(&ours.client()).await;
-        let peak = memory.finish();
+        let peak = sampler.finish();
         println!(
             "a member imported {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
         );
@@ -175,10 +175,10 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
             .stderr(std::process::Stdio::null())
             .spawn()
             .unwrap();
-        let memory = MemorySampler::start(child.id());
+        let sampler = MemorySampler::start(child.id());
         let status = tokio::task::spawn_blocking(move || child.wait()).await.unwrap().unwrap();
         let duration = started.elapsed();
-        let peak = memory.finish();
+        let peak = sampler.finish();
         println!(
             "metastoreutl restored {bytes} bytes in {duration:?}, with a peak of {peak} bytes of memory"
         );

@@ -125,21 +125,21 @@ async fn inspect_and_verify_work_on_stopped_members() {
             let (file, _) = fill_and_save(&ours, &dir).await;
             let header = ours.client().status().await.unwrap().header.unwrap();
             ours.terminate().await;
-            let inspected = run(&metastoreutl(), &["inspect", to_str(ours.data_dir())]);
-            let inspected: serde_json::Value = serde_json::from_str(&inspected).unwrap();
-            assert_eq!(inspected["memberId"], format!("{:x}", header.member_id));
-            assert_eq!(inspected["clusterId"], format!("{:x}", header.cluster_id));
-            assert_eq!(inspected["term"], header.raft_term);
-            assert_eq!(inspected["engine"], engine);
+            let report = run(&metastoreutl(), &["inspect", to_str(ours.data_dir())]);
+            let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+            assert_eq!(report["memberId"], format!("{:x}", header.member_id));
+            assert_eq!(report["clusterId"], format!("{:x}", header.cluster_id));
+            assert_eq!(report["term"], header.raft_term);
+            assert_eq!(report["engine"], engine);
             if engine == "rocksdb" {
-                assert_eq!(inspected["revision"], header.revision);
+                assert_eq!(report["revision"], header.revision);
                 let hash = run(&metastoreutl(), &["hashkv", to_str(ours.data_dir())]);
                 let file_hash = run(&metastoreutl(), &["hashkv", to_str(&file)]);
                 assert_eq!(hash, file_hash);
             }
             for path in [ours.data_dir(), &file] {
-                let verified = run(&metastoreutl(), &["verify", to_str(path)]);
-                assert!(verified.ends_with("ok\n"), "{verified}");
+                let output = run(&metastoreutl(), &["verify", to_str(path)]);
+                assert!(output.ends_with("ok\n"), "{output}");
             }
             ours.restart().await;
         }
@@ -154,35 +154,35 @@ async fn corrupt_snapshots_are_rejected_with_a_clear_error() {
         let dir = TestDir::new();
         let ours = start_metastore("rocksdb").await;
         let (file, _) = fill_and_save(&ours, &dir).await;
-        let intact = std::fs::read(&file).unwrap();
-        let damaged = dir.path("damaged.db");
+        let intact_bytes = std::fs::read(&file).unwrap();
+        let damaged_file = dir.path("damaged.db");
         let data = dir.path("data");
         let try_restore = |flag: &str| {
             try_run(
                 &metastoreutl(),
-                &["snapshot", "restore", to_str(&damaged), "--data-dir", to_str(&data), flag],
+                &["snapshot", "restore", to_str(&damaged_file), "--data-dir", to_str(&data), flag],
             )
         };
         // A flipped bit, a truncated file, a missing digest, and an unrelated file.
-        let mut flipped = intact.clone();
-        flipped[3 * 4096 + 100] ^= 1;
+        let mut corrupt_bytes = intact_bytes.clone();
+        corrupt_bytes[3 * 4096 + 100] ^= 1;
         for (bytes, expected) in [
-            (flipped, "expected sha256"),
-            (intact[..intact.len() / 2].to_vec(), "snapshot missing hash"),
-            (intact[..intact.len() - 32].to_vec(), "snapshot missing hash"),
+            (corrupt_bytes, "expected sha256"),
+            (intact_bytes[..intact_bytes.len() / 2].to_vec(), "snapshot missing hash"),
+            (intact_bytes[..intact_bytes.len() - 32].to_vec(), "snapshot missing hash"),
             (b"hello".to_vec(), "snapshot missing hash"),
         ] {
-            std::fs::write(&damaged, bytes).unwrap();
+            std::fs::write(&damaged_file, bytes).unwrap();
             let output = try_restore("--skip-hash-check=false");
             assert!(!output.success);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
             assert!(!data.exists(), "a failed restore leaves nothing behind");
         }
         for (bytes, expected) in [
-            (intact[..intact.len() / 2].to_vec(), "the file is truncated"),
+            (intact_bytes[..intact_bytes.len() / 2].to_vec(), "the file is truncated"),
             (b"hello".to_vec(), "is not a bbolt database"),
         ] {
-            std::fs::write(&damaged, bytes).unwrap();
+            std::fs::write(&damaged_file, bytes).unwrap();
             let output = try_restore("--skip-hash-check");
             assert!(!output.success);
             assert!(output.stderr.contains(expected), "{}", output.stderr);
@@ -217,7 +217,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         let etcd_dir = dir.path("etcd");
         restore(&tool("etcdutl"), &file, &builder, &etcd_dir, &[]);
         let database = etcd_dir.join("member/snap/db");
-        let intact = std::fs::read(&database).unwrap();
+        let intact_bytes = std::fs::read(&database).unwrap();
         let target = dir.path("target");
         let migrate = || {
             let _ = std::fs::remove_dir_all(&target);
@@ -237,7 +237,7 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
         };
         let output = migrate();
         assert!(output.success, "{}", output.combined());
-        let is_imported = |case: &str| {
+        let import_succeeds = |case: &str| {
             let output = migrate();
             let message = output.combined();
             assert!(!message.contains("panicked"), "{case}: {message}");
@@ -248,30 +248,33 @@ async fn a_database_with_flipped_bits_is_imported_or_rejected() {
             output.success
         };
         // A valid bbolt database that is not etcd's.
-        let mut foreign = intact.clone();
-        for (name, other) in [(&b"meta"[..], &b"mute"[..]), (b"key", b"kex")] {
-            while let Some(at) = foreign.windows(name.len()).position(|window| window == name) {
-                foreign[at..at + name.len()].copy_from_slice(other);
+        let mut non_etcd_database = intact_bytes.clone();
+        for (name, replacement) in [(&b"meta"[..], &b"mute"[..]), (b"key", b"kex")] {
+            while let Some(offset) =
+                non_etcd_database.windows(name.len()).position(|window| window == name)
+            {
+                non_etcd_database[offset..offset + name.len()].copy_from_slice(replacement);
             }
         }
-        std::fs::write(&database, &foreign).unwrap();
-        assert!(!is_imported("a foreign database"));
+        std::fs::write(&database, &non_etcd_database).unwrap();
+        assert!(!import_succeeds("a foreign database"));
         for garbage in [&b""[..], b"hello", &[0; 65536], &[0xff; 65536]] {
             std::fs::write(&database, garbage).unwrap();
-            assert!(!is_imported("no database"));
+            assert!(!import_succeeds("no database"));
         }
-        let mut rejected = 0;
+        let mut rejections = 0;
         for number in 0..60_usize {
             // Flip bits near the start of a page, where the page and element headers are.
-            let page = number % (intact.len() / 4096).max(1);
-            let at = page * 4096 + (number * 7) % 120;
-            let mut flipped = intact.clone();
-            flipped[at] ^= 1 << (number % 8);
-            std::fs::write(&database, &flipped).unwrap();
-            rejected += usize::from(!is_imported(&format!("bit {} of byte {at}", number % 8)));
+            let page = number % (intact_bytes.len() / 4096).max(1);
+            let offset = page * 4096 + (number * 7) % 120;
+            let mut corrupt_bytes = intact_bytes.clone();
+            corrupt_bytes[offset] ^= 1 << (number % 8);
+            std::fs::write(&database, &corrupt_bytes).unwrap();
+            rejections +=
+                usize::from(!import_succeeds(&format!("bit {} of byte {offset}", number % 8)));
         }
-        assert!(rejected > 0, "no corruption was detected");
-        eprintln!("{rejected} of 60 corrupted databases were rejected");
+        assert!(rejections > 0, "no corruption was detected");
+        eprintln!("{rejections} of 60 corrupted databases were rejected");
     })
     .await;
 }
@@ -299,16 +302,16 @@ async fn a_directory_is_defragmented_offline() {
         for engine in ENGINES {
             let mut member = start_metastore(engine).await;
             let client = member.client();
-            let mut last = 0;
+            let mut last_revision = 0;
             for round in 0..ROUNDS {
                 for key in 0..20 {
                     // Use incompressible values.
                     let value: Vec<u8> = (0..20_000).map(|_| rand::random()).collect();
-                    last = client.put(format!("{round}/{key}"), value).await.unwrap();
+                    last_revision = client.put(format!("{round}/{key}"), value).await.unwrap();
                 }
             }
             delete(&client, "0", "7").await;
-            compact(&client, last + 1).await;
+            compact(&client, last_revision + 1).await;
             let expected = StoreSummary::fetch(&client).await;
             let data = member.data_dir().to_owned();
             let arguments = ["defrag", "--data-dir", to_str(&data)];
@@ -329,8 +332,8 @@ async fn a_directory_is_defragmented_offline() {
             member.restart().await;
             assert_eq!(StoreSummary::fetch(&member.client()).await, expected, "{engine}");
         }
-        let nowhere = ["defrag", "--data-dir", "/nowhere"];
-        assert!(!try_run(&metastoreutl(), &nowhere).success);
+        let missing_dir_arguments = ["defrag", "--data-dir", "/nowhere"];
+        assert!(!try_run(&metastoreutl(), &missing_dir_arguments).success);
     })
     .await;
 }

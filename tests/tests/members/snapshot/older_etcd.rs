@@ -57,8 +57,9 @@ impl Fixture {
         })
         .await;
         let dir = TestDir::new();
-        let tests = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");
-        let file = tests.join(format!("{name}.tar.gz"));
+        let fixtures_dir =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");
+        let file = fixtures_dir.join(format!("{name}.tar.gz"));
         let directory = format!("--directory={}", to_str(&dir.path("")));
         run(Path::new("tar"), &["--extract", "--gzip", "--file", to_str(&file), &directory]);
         Self { dir, engine, _ports_lock: lock_file }
@@ -97,23 +98,24 @@ impl Fixture {
 
     /// Starts MetaStore on all directories, and compares the result with real etcd.
     async fn import(&self) -> Vec<Member> {
-        let listed = self.members();
+        let etcd_members = self.members();
         // Start one member late. The others must then learn its name and URLs from their imported files, and must
         // form a quorum without it.
-        let (late, early) = match listed.len() {
-            1 => (None, listed.iter().collect::<Vec<_>>()),
-            _ => (listed.last(), listed.iter().take(listed.len() - 1).collect()),
+        let (late_member, early_members) = match etcd_members.len() {
+            1 => (None, etcd_members.iter().collect::<Vec<_>>()),
+            _ => (etcd_members.last(), etcd_members.iter().take(etcd_members.len() - 1).collect()),
         };
-        let mut members: Vec<_> = early.into_iter().map(|member| self.spawn(member)).collect();
+        let mut members: Vec<_> =
+            early_members.into_iter().map(|member| self.spawn(member)).collect();
         for member in &mut members {
             member.ready().await;
         }
-        self.compare(&members, &listed).await;
-        if let Some(late) = late {
-            let mut member = self.spawn(late);
+        self.assert_matches_etcd(&members, &etcd_members).await;
+        if let Some(late_member) = late_member {
+            let mut member = self.spawn(late_member);
             member.ready().await;
             members.push(member);
-            self.compare(&members, &listed).await;
+            self.assert_matches_etcd(&members, &etcd_members).await;
             // The late member can vote: the cluster keeps its quorum without the first member.
             members[0].kill();
             let client = members[1].client();
@@ -126,7 +128,7 @@ impl Fixture {
         members
     }
 
-    async fn compare(&self, members: &[Member], listed: &BTreeSet<ListedMember>) {
+    async fn assert_matches_etcd(&self, members: &[Member], etcd_members: &BTreeSet<ListedMember>) {
         let hash = &self.etcd_response("hash.json")[0]["HashKV"];
         let revision = hash["header"]["revision"].as_i64().unwrap();
         let leases = self.etcd_response("leases.json");
@@ -136,18 +138,18 @@ impl Fixture {
             let client = member.client();
             eventually("a member agrees with etcd", CONVERGENCE_TIMEOUT, || async {
                 let actual = list_members(&client).await?;
-                if actual != *listed {
-                    return Err(format!("members {actual:?}, in etcd {listed:?}"));
+                if actual != *etcd_members {
+                    return Err(format!("members {actual:?}, in etcd {etcd_members:?}"));
                 }
                 let actual = client.hash_kv(revision).await.map_err(|error| error.to_string())?;
                 let header = actual.header.unwrap();
-                for (what, actual, expected) in [
+                for (field, actual, expected) in [
                     ("hash", u64::from(actual.hash), &hash["hash"]),
                     ("revision", header.revision as u64, &hash["header"]["revision"]),
                     ("cluster", header.cluster_id, &hash["header"]["cluster_id"]),
                 ] {
                     if Some(actual) != expected.as_u64() {
-                        return Err(format!("{what} {actual}, in etcd {expected}"));
+                        return Err(format!("{field} {actual}, in etcd {expected}"));
                     }
                 }
                 Ok(())
@@ -202,8 +204,8 @@ async fn members_killed_before_their_first_entry_start_as_new() {
     with_test_timeout(async {
         let fixture = Fixture::open("first-start-3.5", "rocksdb").await;
         std::fs::remove_dir_all(fixture.dir.path("m0/member/wal")).unwrap();
-        let log = fixture.dir.path("m1/member/wal/0000000000000000-0000000000000000.wal");
-        let mut bytes = std::fs::read(&log).unwrap();
+        let wal_file = fixture.dir.path("m1/member/wal/0000000000000000-0000000000000000.wal");
+        let mut bytes = std::fs::read(&wal_file).unwrap();
         // Keep the three header records. Each starts with its length, whose last byte encodes the padding.
         let mut end = 0;
         for _ in 0..3 {
@@ -212,7 +214,7 @@ async fn members_killed_before_their_first_entry_start_as_new() {
             end += 8 + length.next_multiple_of(8) as usize;
         }
         bytes[end..].fill(0);
-        std::fs::write(&log, bytes).unwrap();
+        std::fs::write(&wal_file, bytes).unwrap();
         for name in ["m0", "m1"] {
             let builder = MemberBuilder::new(Binary::MetaStore).name(name);
             let mut member = builder.data_dir(&fixture.dir.path(name)).start().await;
@@ -250,8 +252,8 @@ async fn membership_changes_survive_the_import() {
                 let read = run(&tool("etcdctl"), &[&endpoints, user, "get", "key/1"]);
                 assert_eq!(read, "key/1\nsecond 1\n", "{version}, {user}");
             }
-            let wrong = ["--user=bob:secret", &endpoints, "get", "key/1"];
-            assert!(!try_run(&tool("etcdctl"), &wrong).success);
+            let wrong_password = ["--user=bob:secret", &endpoints, "get", "key/1"];
+            assert!(!try_run(&tool("etcdctl"), &wrong_password).success);
         }
     })
     .await;
@@ -288,23 +290,23 @@ async fn a_cluster_upgraded_through_several_versions_is_imported() {
 async fn a_torn_wal_and_a_pending_snapshot_database_are_imported() {
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
-        let log = fixture.dir.path("m2/member/wal/0000000000000000-0000000000000000.wal");
-        let mut bytes = std::fs::read(&log).unwrap();
+        let wal_file = fixture.dir.path("m2/member/wal/0000000000000000-0000000000000000.wal");
+        let mut bytes = std::fs::read(&wal_file).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         // A disk writes whole sectors.
         bytes[end / 512 * 512..=end].fill(0);
-        std::fs::write(&log, bytes).unwrap();
+        std::fs::write(&wal_file, bytes).unwrap();
 
-        let snapshots = fixture.dir.path("m1/member/snap");
-        let names = std::fs::read_dir(&snapshots).unwrap();
+        let snap_dir = fixture.dir.path("m1/member/snap");
+        let names = std::fs::read_dir(&snap_dir).unwrap();
         let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
         let newest = names.filter(|name| name.ends_with(".snap")).max().unwrap();
         let (_, index) = newest.split_once('-').unwrap();
-        let pending_db = snapshots.join(format!("{index}.db"));
-        std::fs::rename(snapshots.join("db"), pending_db).unwrap();
+        let pending_db = snap_dir.join(format!("{index}.db"));
+        std::fs::rename(snap_dir.join("db"), pending_db).unwrap();
         let old = Fixture::open("first-start-3.5", "rocksdb").await;
         let old = old.dir.path("m0/member/snap/db");
-        std::fs::copy(old, snapshots.join("db")).unwrap();
+        std::fs::copy(old, snap_dir.join("db")).unwrap();
         fixture.import().await;
     })
     .await;
@@ -315,11 +317,11 @@ async fn promoted_members_are_voters_even_if_etcds_snapshot_marks_them_as_learne
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
-        let inspected = run(&metastoreutl(), &["inspect", to_str(&file)]);
-        let inspected: Value = serde_json::from_str(&inspected).unwrap();
-        let members = inspected["members"].as_array().unwrap();
-        assert_eq!(members.len(), 3, "{inspected}");
-        assert!(members.iter().all(|member| member["isLearner"] == false), "{inspected}");
+        let report = run(&metastoreutl(), &["inspect", to_str(&file)]);
+        let report: Value = serde_json::from_str(&report).unwrap();
+        let members = report["members"].as_array().unwrap();
+        assert_eq!(members.len(), 3, "{report}");
+        assert!(members.iter().all(|member| member["isLearner"] == false), "{report}");
 
         let builder = MemberBuilder::new(Binary::MetaStore);
         let data = fixture.dir.path("restored");
@@ -327,8 +329,10 @@ async fn promoted_members_are_voters_even_if_etcds_snapshot_marks_them_as_learne
         let restored = builder.data_dir(&data).start().await;
         let (pair, _) = restored.client().get("key/1").await.unwrap();
         assert_eq!(&pair.unwrap().value[..], b"second 1");
-        let listed = list_members(&restored.client()).await.unwrap();
-        assert!(listed.iter().all(|member| !member.is_learner) && listed.len() == 1);
+        let restored_members = list_members(&restored.client()).await.unwrap();
+        assert!(
+            restored_members.iter().all(|member| !member.is_learner) && restored_members.len() == 1
+        );
     })
     .await;
 }

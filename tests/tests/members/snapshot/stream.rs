@@ -28,14 +28,14 @@ async fn snapshot_chunking_matches_etcd() {
             contents::fill(&member.client()).await;
             let messages = messages(&member).await;
             let (digest, chunks) = messages.split_last().unwrap();
-            let total: usize = chunks.iter().map(|message| message.blob.len()).sum();
-            assert_eq!(total % 4096, 0);
-            let mut sent = 0;
+            let total_bytes: usize = chunks.iter().map(|message| message.blob.len()).sum();
+            assert_eq!(total_bytes % 4096, 0);
+            let mut sent_bytes = 0;
             for (number, message) in chunks.iter().enumerate() {
-                sent += message.blob.len();
-                let last = number + 1 == chunks.len();
-                assert!(last || message.blob.len() == CHUNK_BYTES, "message {number}");
-                assert_eq!(message.remaining_bytes, (total - sent) as u64);
+                sent_bytes += message.blob.len();
+                let is_last = number + 1 == chunks.len();
+                assert!(is_last || message.blob.len() == CHUNK_BYTES, "message {number}");
+                assert_eq!(message.remaining_bytes, (total_bytes - sent_bytes) as u64);
                 assert_eq!(message.version, "3.7.0");
                 assert!(message.header.is_none());
             }

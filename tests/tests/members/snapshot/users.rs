@@ -17,10 +17,11 @@ impl Etcdctl<'_> {
         let endpoints = format!("--endpoints={}", self.member.endpoint());
         let user = self.user.map(|user| format!("--user={user}"));
         // Checking a password can take seconds on a busy machine.
-        let mut all = vec![endpoints.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
-        all.extend(user.as_deref());
-        all.extend(arguments);
-        let output = try_run(&tool("etcdctl"), &all);
+        let mut all_arguments =
+            vec![endpoints.as_str(), "--dial-timeout=60s", "--command-timeout=60s"];
+        all_arguments.extend(user.as_deref());
+        all_arguments.extend(arguments);
+        let output = try_run(&tool("etcdctl"), &all_arguments);
         // Drop etcdctl's log lines, which contain timestamps.
         let errors: Vec<&str> =
             output.stderr.lines().filter(|line| line.starts_with("Error: ")).collect();
@@ -138,9 +139,9 @@ async fn a_restore_can_disable_auth() {
 async fn a_restore_can_reset_the_root_password() {
     with_test_timeout(async {
         let dir = TestDir::new();
-        let password = dir.path("password");
-        std::fs::write(&password, "another\n").unwrap();
-        let flag = format!("--root-password-file={}", password.display());
+        let password_file = dir.path("password");
+        std::fs::write(&password_file, "another\n").unwrap();
+        let flag = format!("--root-password-file={}", password_file.display());
         for has_users in [true, false] {
             let original = Member::start(Binary::MetaStore).await;
             if has_users {
@@ -157,8 +158,8 @@ async fn a_restore_can_reset_the_root_password() {
             let users = if has_users { "alice\ncertificate\nroot\n" } else { "root\n" };
             assert_eq!(etcdctl.run(&["user", "list"]), users);
             let anonymous = Etcdctl { member: &restored, user: None };
-            let rejected = anonymous.run(&["get", "y"]);
-            assert!(rejected.contains("user name is empty"), "{rejected}");
+            let output = anonymous.run(&["get", "y"]);
+            assert!(output.contains("user name is empty"), "{output}");
         }
     })
     .await;

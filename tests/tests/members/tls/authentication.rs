@@ -129,8 +129,8 @@ async fn etcdctl_certificate_auth_matches_etcd() {
     assert!(differences.is_empty(), "{differences}");
     let alice = Some(&users[1].1);
     let ca = Some(certificates.ca.as_path());
-    let got = etcdctl(&members[1].endpoint(), ca, alice, "get r");
-    assert_eq!(combined_output(&got), "r\nw\n");
+    let output = etcdctl(&members[1].endpoint(), ca, alice, "get r");
+    assert_eq!(combined_output(&output), "r\nw\n");
 }
 
 #[tokio::test]
@@ -146,7 +146,7 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
     let issuer = certificates.issuer.pem();
     let with_cn = client_config(&[issuer], Some(&certificates.client("alice")));
     let without_cn = client_config(&[issuer], Some(&without_cn));
-    let read = r#"{"key":"cg=="}"#;
+    let range_body = r#"{"key":"cg=="}"#;
     let accept = ("Accept", "*/*");
     let mut tokens = Vec::new();
     for member in &members {
@@ -166,10 +166,10 @@ async fn the_gateway_rejects_certificates_with_a_common_name_like_etcd() {
         let mut responses = Vec::new();
         for config in [&with_cn, &without_cn] {
             for (path, headers, body) in [
-                ("/v3/kv/range", &[accept][..], read),
-                ("/v3/kv/range", &[accept, token][..], read),
-                ("/v3/kv/range", &[accept, ("Authorization", "bad")][..], read),
-                ("/v3beta/kv/range", &[accept, token][..], read),
+                ("/v3/kv/range", &[accept][..], range_body),
+                ("/v3/kv/range", &[accept, token][..], range_body),
+                ("/v3/kv/range", &[accept, ("Authorization", "bad")][..], range_body),
+                ("/v3beta/kv/range", &[accept, token][..], range_body),
                 ("/v3/auth/status", &[accept][..], "{}"),
                 ("/v3/auth/user/list", &[accept, token][..], "{}"),
                 ("/v3/auth/user/list", &[accept][..], "{}"),

@@ -32,15 +32,15 @@ async fn cluster_bootstraps_with_etcd_discovery() {
     for member in &mut members {
         member.ready().await;
     }
-    let listed = members[0].client().members().await.unwrap();
-    assert_eq!(listed.len(), 3);
+    let member_list = members[0].client().members().await.unwrap();
+    assert_eq!(member_list.len(), 3);
     // The registry entries have etcd's format: member ID, name and URL.
-    assert_eq!(entries(&client).await, {
+    assert_eq!(registry_entries(&client).await, {
         let entry = |member: &metastore_proto::etcdserverpb::Member| {
             let key = format!("/_etcd/registry/abc/members/{:x}", member.id);
             (key, format!("{}={}", member.name, member.peer_ur_ls[0]))
         };
-        listed.iter().map(entry).collect()
+        member_list.iter().map(entry).collect()
     });
     members[0].client().put("a", "b").await.unwrap();
     eventually("the write is replicated", TIMEOUT, || async {
@@ -65,7 +65,7 @@ async fn cluster_bootstraps_with_etcd_discovery() {
     members[1].ready().await;
 }
 
-async fn entries(client: &Client) -> BTreeSet<(String, String)> {
+async fn registry_entries(client: &Client) -> BTreeSet<(String, String)> {
     let request = RangeRequest {
         key: "/_etcd/registry/abc/members/".into(),
         range_end: "/_etcd/registry/abc/members0".into(),
@@ -253,17 +253,17 @@ async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::proce
     }
     for command in ["gateway", "grpc-proxy"] {
         for binary in [Binary::Etcd, server_under_test()] {
-            let listen = format!("127.0.0.1:{}", free_port());
+            let listen_address = format!("127.0.0.1:{}", free_port());
             let child = with_resolver(&binary.path())
                 .args([command, "start", "--insecure-discovery"])
                 .args(&srv_flags)
-                .arg(format!("--listen-addr={listen}"))
+                .arg(format!("--listen-addr={listen_address}"))
                 .arg("--endpoints=127.0.0.1:9")
                 .stderr(std::process::Stdio::null())
                 .spawn()
                 .unwrap();
             let _proxy = KillOnDrop(child);
-            let client = Client::new(&format!("http://{listen}"));
+            let client = Client::new(&format!("http://{listen_address}"));
             eventually("the proxy has found the members", TIMEOUT, || async {
                 let (pair, _) = client.get("found").await.map_err(|error| error.to_string())?;
                 pair.map(|_| ()).ok_or_else(|| "no key".to_owned())

@@ -25,12 +25,12 @@ async fn one_address_serves_tls_and_plaintext() {
         .await;
     wait_for_log(&member, &["serving client traffic securely", &address]).await;
     wait_for_log(&member, &["serving client traffic insecurely", &address]).await;
-    let plain = format!("http://{address}");
-    let secure = format!("https://{address}");
+    let plaintext_url = format!("http://{address}");
+    let tls_url = format!("https://{address}");
     let ca = Some(certificates.ca.as_path());
-    assert_ok(&etcdctl(&plain, None, None, "put a plain"));
-    let got = etcdctl(&secure, ca, None, "get a");
-    assert_eq!(combined_output(&got), "a\nplain\n");
+    assert_ok(&etcdctl(&plaintext_url, None, None, "put a plain"));
+    let output = etcdctl(&tls_url, ca, None, "get a");
+    assert_eq!(combined_output(&output), "a\nplain\n");
     let tls = client_config(&[certificates.issuer.pem()], None);
     for tls in [None, Some(tls)] {
         let version = http_get(&address, "/version", tls).await;
@@ -42,16 +42,18 @@ async fn one_address_serves_tls_and_plaintext() {
 #[ignore = "needs external tools"]
 async fn http_can_use_a_separate_port() {
     let certificates = Certificates::new();
-    for secure in [false, true] {
-        let (builder, scheme) = if secure {
+    for uses_tls in [false, true] {
+        let (builder, scheme) = if uses_tls {
             (certificates.member(), "https")
         } else {
             (MemberBuilder::new(server_under_test()), "http")
         };
-        let http = format!("127.0.0.1:{}", free_port());
-        let member =
-            builder.flag(format!("--listen-client-http-urls={scheme}://{http}")).start().await;
-        let (ca, tls) = if secure {
+        let http_address = format!("127.0.0.1:{}", free_port());
+        let member = builder
+            .flag(format!("--listen-client-http-urls={scheme}://{http_address}"))
+            .start()
+            .await;
+        let (ca, tls) = if uses_tls {
             let config = client_config(&[certificates.issuer.pem()], None);
             (Some(certificates.ca.as_path()), Some(config))
         } else {
@@ -59,12 +61,12 @@ async fn http_can_use_a_separate_port() {
         };
         wait_for_log(&member, &["serving client traffic", "\"traffic\":\"grpc\""]).await;
         wait_for_log(&member, &["serving client traffic", "\"traffic\":\"http\""]).await;
-        let version = http_get(&http, "/version", tls.clone()).await;
+        let version = http_get(&http_address, "/version", tls.clone()).await;
         assert!(version.contains("\"etcdserver\""), "{version}");
-        let on_grpc = http_get(&member.address(), "/version", tls).await;
-        assert!(!on_grpc.contains("etcdserver"), "{on_grpc}");
+        let grpc_port_response = http_get(&member.address(), "/version", tls).await;
+        assert!(!grpc_port_response.contains("etcdserver"), "{grpc_port_response}");
         assert_ok(&etcdctl(&member.endpoint(), ca, None, "put a b"));
-        let wrong_port = format!("{scheme}://{http}");
+        let wrong_port = format!("{scheme}://{http_address}");
         assert!(!etcdctl(&wrong_port, ca, None, "get a").status.success());
     }
 }
@@ -72,16 +74,16 @@ async fn http_can_use_a_separate_port() {
 #[tokio::test]
 async fn health_and_metrics_can_use_separate_ports() {
     let certificates = Certificates::new();
-    let plain = format!("127.0.0.1:{}", free_port());
-    let secure = format!("127.0.0.1:{}", free_port());
+    let plaintext_address = format!("127.0.0.1:{}", free_port());
+    let tls_address = format!("127.0.0.1:{}", free_port());
     let member = certificates
         .mtls_member()
-        .flag(format!("--listen-metrics-urls=http://{plain},https://{secure}"))
+        .flag(format!("--listen-metrics-urls=http://{plaintext_address},https://{tls_address}"))
         .start()
         .await;
     let identity = certificates.client("prometheus");
     let config = client_config(&[certificates.issuer.pem()], Some(&identity));
-    for (address, tls) in [(&plain, None), (&secure, Some(config))] {
+    for (address, tls) in [(&plaintext_address, None), (&tls_address, Some(config))] {
         eventually("the metrics port responds", TIMEOUT, || async {
             let health = http_get(address, "/health", tls.clone()).await;
             if health.contains("{\"health\":\"true\",\"reason\":\"\"}") {
@@ -91,12 +93,12 @@ async fn health_and_metrics_can_use_separate_ports() {
             }
         })
         .await;
-        let other = http_get(address, "/version", tls.clone()).await;
-        assert!(other.contains("404"), "{other}");
+        let version_response = http_get(address, "/version", tls.clone()).await;
+        assert!(version_response.contains("404"), "{version_response}");
     }
     let anonymous = client_config(&[certificates.issuer.pem()], None);
-    let rejected = http_get(&secure, "/health", Some(anonymous)).await;
-    assert!(!rejected.contains("health\":"), "{rejected}");
+    let anonymous_response = http_get(&tls_address, "/health", Some(anonymous)).await;
+    assert!(!anonymous_response.contains("health\":"), "{anonymous_response}");
     drop(member);
 }
 
@@ -108,18 +110,18 @@ async fn clients_connect_over_unix_sockets() {
     // clientv3 verifies the certificate against the socket's file name.
     let request = request("server").hosts(&["secure.sock"]);
     certificates.issuer.issue(dir, "server", request);
-    let plain = format!("unix://{}", dir.join("plain.sock").display());
-    let secure = format!("unixs://{}", dir.join("secure.sock").display());
+    let plaintext_url = format!("unix://{}", dir.join("plain.sock").display());
+    let tls_url = format!("unixs://{}", dir.join("secure.sock").display());
     let member = certificates
         .member()
-        .flag(format!("--listen-client-urls={plain},{secure}"))
-        .flag(format!("--advertise-client-urls={plain},{secure}"))
+        .flag(format!("--listen-client-urls={plaintext_url},{tls_url}"))
+        .flag(format!("--advertise-client-urls={plaintext_url},{tls_url}"))
         .start()
         .await;
-    assert_ok(&etcdctl(&plain, None, None, "put a b"));
+    assert_ok(&etcdctl(&plaintext_url, None, None, "put a b"));
     let ca = Some(certificates.ca.as_path());
-    let got = etcdctl(&secure, ca, None, "get a");
-    assert_eq!(combined_output(&got), "a\nb\n");
+    let output = etcdctl(&tls_url, ca, None, "get a");
+    assert_eq!(combined_output(&output), "a\nb\n");
     drop(member);
 }
 
@@ -127,12 +129,12 @@ async fn clients_connect_over_unix_sockets() {
 async fn peers_connect_over_unix_sockets() {
     let dir = tempfile::tempdir().unwrap();
     let url = |index: usize| format!("unix://{}", dir.path().join(format!("{index}")).display());
-    let all: Vec<_> = (0..3).map(|index| (format!("m{index}"), url(index))).collect();
+    let peers: Vec<_> = (0..3).map(|index| (format!("m{index}"), url(index))).collect();
     let mut members: Vec<Member> = (0..3)
         .map(|index| {
             MemberBuilder::new(Binary::MetaStore)
                 .name(&format!("m{index}"))
-                .initial_cluster(all.clone())
+                .initial_cluster(peers.clone())
                 .flag(format!("--listen-peer-urls={}", url(index)))
                 .flag(format!("--initial-advertise-peer-urls={}", url(index)))
                 .spawn()
@@ -163,18 +165,19 @@ async fn port_0_picks_and_logs_a_port() {
 #[tokio::test]
 async fn socket_reuse_port_lets_two_members_share_a_port() {
     let builder = MemberBuilder::new(server_under_test()).flag("--socket-reuse-port=true");
-    let shared = format!("--listen-client-urls=http://{}", builder.client_address());
+    let shared_port_flag = format!("--listen-client-urls=http://{}", builder.client_address());
     let first = builder.start().await;
     let second = MemberBuilder::new(server_under_test())
         .flag("--socket-reuse-port=true")
-        .flag(&shared)
+        .flag(&shared_port_flag)
         .start()
         .await;
     drop((first, second));
     let first = MemberBuilder::new(server_under_test());
-    let taken = format!("--listen-client-urls=http://{}", first.client_address());
+    let used_port_flag = format!("--listen-client-urls=http://{}", first.client_address());
     let _first = first.start().await;
-    let (status, log) = MemberBuilder::new(server_under_test()).flag(taken).run_until_exit().await;
+    let (status, log) =
+        MemberBuilder::new(server_under_test()).flag(used_port_flag).run_until_exit().await;
     assert!(!status.success());
     assert!(log.contains("bind: address already in use"), "{log}");
 }
@@ -195,8 +198,8 @@ async fn connect_http2(address: &str) -> TcpStream {
 async fn read_to_end(mut stream: TcpStream) -> Vec<u8> {
     let mut bytes = Vec::new();
     let reading = stream.read_to_end(&mut bytes);
-    let ended = tokio::time::timeout(scaled_timeout(TIMEOUT), reading).await;
-    assert!(ended.is_ok(), "the server did not close the connection");
+    let result = tokio::time::timeout(scaled_timeout(TIMEOUT), reading).await;
+    assert!(result.is_ok(), "the server did not close the connection");
     bytes
 }
 

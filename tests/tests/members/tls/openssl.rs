@@ -202,13 +202,13 @@ async fn client_certificate_validation_matches_etcd() {
             }
         }
         if binary == Binary::MetaStore {
-            let rejected = "rejected connection on client endpoint";
+            let rejection_message = "rejected connection on client endpoint";
             for needle in [
                 ["CN=unknown-issuer", "signed by unknown authority"],
                 ["CN=issuer-cannot-sign", "is not authorized to sign other certificates"],
                 ["CN=unknown-critical", "unhandled critical extension 1.2.3.4"],
             ] {
-                wait_for_log(&member, &[rejected, needle[0], needle[1]]).await;
+                wait_for_log(&member, &[rejection_message, needle[0], needle[1]]).await;
             }
         }
     }
@@ -261,8 +261,8 @@ async fn server_certificates_that_work_with_etcd_are_accepted() {
 async fn peer_certificates_that_work_with_etcd_are_accepted() {
     let dir = create_cas();
     let dir = dir.path();
-    let servers = create_server_certs(dir);
-    for pairs in servers.chunks(3) {
+    let server_certs = create_server_certs(dir);
+    for pairs in server_certs.chunks(3) {
         let members: Vec<Member> = start_peer_tls_cluster(|builder, index| {
             let (cert, key) = &pairs[index];
             builder

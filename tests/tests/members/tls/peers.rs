@@ -25,9 +25,11 @@ pub async fn start_peer_tls_cluster(
             setup(builder, index)
         })
         .collect();
-    let all = peers(&builders);
-    let mut members: Vec<_> =
-        builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
+    let initial_cluster = peers(&builders);
+    let mut members: Vec<_> = builders
+        .into_iter()
+        .map(|builder| builder.initial_cluster(initial_cluster.clone()).spawn())
+        .collect();
     for member in &mut members {
         member.ready().await;
     }
@@ -66,12 +68,12 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
 
     // Try plaintext, a certificate from another CA, and one with a CN that is not allowed.
     let address = members[0].builder().peer_address();
-    let plain = http_get(&address, "/version", None).await;
-    assert!(!plain.contains("etcdserver"), "{plain}");
-    let rejected = "rejected connection on peer endpoint";
+    let plaintext_response = http_get(&address, "/version", None).await;
+    assert!(!plaintext_response.contains("etcdserver"), "{plaintext_response}");
+    let rejection_message = "rejected connection on peer endpoint";
     wait_for_log(
         &members[0],
-        &[rejected, "remote-addr", "first record does not look like a TLS handshake"],
+        &[rejection_message, "remote-addr", "first record does not look like a TLS handshake"],
     )
     .await;
     let dir = certificates.path();
@@ -84,7 +86,7 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
         let config = client_config(&[certificates.issuer.pem()], Some(pair));
         let response = http_get(&address, "/version", Some(config)).await;
         assert!(!response.contains("etcdserver"), "{response}");
-        wait_for_log(&members[0], &[rejected, reason]).await;
+        wait_for_log(&members[0], &[rejection_message, reason]).await;
     }
     // A valid peer certificate is accepted.
     let config = client_config(&[certificates.issuer.pem()], Some(&certificates.server));
@@ -141,11 +143,13 @@ async fn handshakes_run_on_their_own_threads() {
             stream.read_exact(&mut [0]).unwrap();
         }
         let after = cpu_time(&member);
-        let (handshakes, others) = (after.0 - before.0, after.1 - before.1);
-        eprintln!("{address}: {handshakes} ticks on handshake threads, {others} on others");
+        let (handshake_ticks, other_ticks) = (after.0 - before.0, after.1 - before.1);
+        eprintln!(
+            "{address}: {handshake_ticks} ticks on handshake threads, {other_ticks} on others"
+        );
         assert!(
-            others < handshakes,
-            "{others} ticks on other threads, {handshakes} on handshake threads"
+            other_ticks < handshake_ticks,
+            "{other_ticks} ticks on other threads, {handshake_ticks} on handshake threads"
         );
     }
 }
@@ -153,12 +157,12 @@ async fn handshakes_run_on_their_own_threads() {
 #[tokio::test]
 async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
     // Connecting a UDP socket sends nothing, and reveals the address of the default route.
-    let route = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
-    if route.connect("192.0.2.1:9").is_err() {
+    let udp_socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+    if udp_socket.connect("192.0.2.1:9").is_err() {
         eprintln!("skipped: this machine has only loopback addresses");
         return;
     }
-    let address = route.local_addr().unwrap().ip();
+    let address = udp_socket.local_addr().unwrap().ip();
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let builder = MemberBuilder::new(server_under_test()).behind_relay(format!("{address}:1"));
     let members = vec![
@@ -176,8 +180,8 @@ async fn a_peer_certificate_for_another_address_is_rejected() {
     let certificates = Certificates::new();
     let builder = MemberBuilder::new(server_under_test());
     let member = certificates.with_peer_tls(builder, &certificates.server).start().await;
-    let elsewhere = certificates.for_hosts("elsewhere", &["192.0.2.7"]);
-    let config = client_config(&[certificates.issuer.pem()], Some(&elsewhere));
+    let wrong_address_cert = certificates.for_hosts("elsewhere", &["192.0.2.7"]);
+    let config = client_config(&[certificates.issuer.pem()], Some(&wrong_address_cert));
     let address = member.builder().peer_address();
     let response = http_get(&address, "/version", Some(config)).await;
     assert!(!response.contains("etcdserver"), "{response}");
@@ -197,7 +201,7 @@ async fn peer_auto_tls_certificates_survive_a_restart() {
     let mut members = start_peer_tls_cluster(|builder, _| builder.flag("--peer-auto-tls")).await;
     assert_replicates(&members, "first").await;
     let cert = members[0].data_dir().join("fixtures/peer/cert.pem");
-    let before = std::fs::read(&cert).unwrap();
+    let original_pem = std::fs::read(&cert).unwrap();
     for member in &mut members {
         member.kill();
     }
@@ -208,15 +212,15 @@ async fn peer_auto_tls_certificates_survive_a_restart() {
         member.ready().await;
     }
     assert_replicates(&members, "second").await;
-    assert_eq!(std::fs::read(&cert).unwrap(), before);
+    assert_eq!(std::fs::read(&cert).unwrap(), original_pem);
 }
 
 /// The member whose certificate is rejected logs the TLS alert that it receives.
 #[tokio::test]
 async fn a_rejected_peer_certificate_is_logged() {
     let certificates = Certificates::new();
-    let other = certificates.for_hosts("other", &["127.0.0.1"]);
-    let builders: Vec<_> = [&certificates.server, &other]
+    let wrong_cn_cert = certificates.for_hosts("other", &["127.0.0.1"]);
+    let builders: Vec<_> = [&certificates.server, &wrong_cn_cert]
         .into_iter()
         .enumerate()
         .map(|(index, pair)| {
@@ -227,9 +231,11 @@ async fn a_rejected_peer_certificate_is_logged() {
                 .flag("--peer-cert-allowed-cn=server")
         })
         .collect();
-    let all = peers(&builders);
-    let members: Vec<_> =
-        builders.into_iter().map(|builder| builder.initial_cluster(all.clone()).spawn()).collect();
+    let initial_cluster = peers(&builders);
+    let members: Vec<_> = builders
+        .into_iter()
+        .map(|builder| builder.initial_cluster(initial_cluster.clone()).spawn())
+        .collect();
     wait_for_log(&members[1], &["\"level\":\"warn\"", "remote error: tls: bad certificate"]).await;
 }
 

@@ -10,24 +10,24 @@ use super::Certificates;
 async fn invalid_tls_files_fail_startup_with_a_clear_error() {
     let certificates = Certificates::new();
     let dir = certificates.path();
-    let other = TestCa::new("other").issue(dir, "other", request("other"));
+    let unrelated_pair = TestCa::new("other").issue(dir, "other", request("other"));
     let not_pem = dir.join("text.pem");
     std::fs::write(&not_pem, "no certificate").unwrap();
     let cert = certificates.server.cert.display().to_string();
     let key = certificates.server.key.display().to_string();
     let missing = dir.join("missing.pem").display().to_string();
-    let open_missing = format!("open {missing}: no such file or directory");
+    let missing_file_error = format!("open {missing}: no such file or directory");
     let not_pem = not_pem.display().to_string();
     let empty = dir.join("empty.pem");
     std::fs::write(&empty, "").unwrap();
     let empty = empty.display().to_string();
     let directory = dir.display().to_string();
-    let read_directory = format!("read {directory}: is a directory");
+    let is_directory_error = format!("read {directory}: is a directory");
     let tls_member = || MemberBuilder::new(server_under_test()).client_tls();
-    let client_pair = |cert: &str, key: &str| {
+    let with_client_cert = |cert: &str, key: &str| {
         tls_member().flag(format!("--cert-file={cert}")).flag(format!("--key-file={key}"))
     };
-    let peer_pair = |cert: &str, key: &str| {
+    let with_peer_cert = |cert: &str, key: &str| {
         MemberBuilder::new(server_under_test())
             .peer_tls()
             .flag(format!("--peer-cert-file={cert}"))
@@ -47,30 +47,30 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
                 .flag("--listen-metrics-urls=https://127.0.0.1:0"),
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         ),
-        (peer_pair(&missing, &key), open_missing.as_str()),
-        (peer_pair(&cert, &missing), open_missing.as_str()),
+        (with_peer_cert(&missing, &key), missing_file_error.as_str()),
+        (with_peer_cert(&cert, &missing), missing_file_error.as_str()),
         (
-            peer_pair(&cert, &other.key.display().to_string()),
+            with_peer_cert(&cert, &unrelated_pair.key.display().to_string()),
             "tls: private key does not match public key",
         ),
-        (peer_pair(&not_pem, &key), "tls: failed to find any PEM data in certificate input"),
-        (peer_pair(&cert, &not_pem), "tls: failed to find any PEM data in key input"),
+        (with_peer_cert(&not_pem, &key), "tls: failed to find any PEM data in certificate input"),
+        (with_peer_cert(&cert, &not_pem), "tls: failed to find any PEM data in key input"),
         (
-            peer_pair(&cert, &key).flag(format!("--peer-trusted-ca-file={missing}")),
-            open_missing.as_str(),
+            with_peer_cert(&cert, &key).flag(format!("--peer-trusted-ca-file={missing}")),
+            missing_file_error.as_str(),
         ),
         (
-            peer_pair(&cert, "").flag("--peer-client-cert-auth"),
+            with_peer_cert(&cert, "").flag("--peer-client-cert-auth"),
             "KeyFile and CertFile must both be present[key: , cert: ",
         ),
         (
-            peer_pair(&cert, &key)
+            with_peer_cert(&cert, &key)
                 .flag("--peer-cert-allowed-cn=a")
                 .flag("--peer-cert-allowed-hostname=b"),
             "AllowedCNs and AllowedHostnames are mutually exclusive (cns=[\\\"a\\\"], hostnames=[\\\"b\\\"])",
         ),
         (
-            peer_pair(&cert, &key).flag("--cipher-suites=TLS_NONE"),
+            with_peer_cert(&cert, &key).flag("--cipher-suites=TLS_NONE"),
             "unexpected TLS cipher suite \\\"TLS_NONE\\\"",
         ),
         (
@@ -79,12 +79,12 @@ async fn invalid_tls_files_fail_startup_with_a_clear_error() {
                 .flag("--self-signed-cert-validity=0"),
             "selfSignedCertValidity is invalid,it should be greater than 0",
         ),
-        (client_pair(&missing, &key), open_missing.as_str()),
-        (peer_pair(&directory, &key), read_directory.as_str()),
-        (peer_pair(&empty, &key), "tls: failed to find any PEM data in certificate input"),
+        (with_client_cert(&missing, &key), missing_file_error.as_str()),
+        (with_peer_cert(&directory, &key), is_directory_error.as_str()),
+        (with_peer_cert(&empty, &key), "tls: failed to find any PEM data in certificate input"),
         (
-            peer_pair(&cert, &key).flag(format!("--peer-trusted-ca-file={directory}")),
-            read_directory.as_str(),
+            with_peer_cert(&cert, &key).flag(format!("--peer-trusted-ca-file={directory}")),
+            is_directory_error.as_str(),
         ),
     ] {
         let (status, log) = builder.run_until_exit().await;
@@ -124,13 +124,13 @@ async fn auto_tls_certificates_survive_a_restart() {
     let mut member =
         MemberBuilder::new(server_under_test()).client_tls().flag("--auto-tls").start().await;
     let cert = member.data_dir().join("fixtures/client/cert.pem");
-    let before = std::fs::read_to_string(&cert).unwrap();
+    let original_pem = std::fs::read_to_string(&cert).unwrap();
     let ca = Some(cert.as_path());
     super::assert_ok(&super::etcdctl(&member.endpoint(), ca, None, "put a b"));
     member.kill();
     member.respawn();
     member.ready().await;
-    assert_eq!(std::fs::read_to_string(&cert).unwrap(), before);
+    assert_eq!(std::fs::read_to_string(&cert).unwrap(), original_pem);
     super::assert_ok(&super::etcdctl(&member.endpoint(), ca, None, "get a"));
 }
 
