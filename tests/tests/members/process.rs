@@ -191,7 +191,7 @@ fn assert_graceful_exit(status: std::process::ExitStatus) {
     assert!(status.success() || server_under_test() == Binary::Etcd, "{status}");
 }
 
-/// Returns the time from `since` until a member other than `old` is the leader.
+/// Returns the time from `since` until a member other than `old_leader` is the leader.
 async fn time_to_new_leader(cluster: &Cluster, old_leader: usize, since: Instant) -> Duration {
     let (leader, _) = cluster.leader_except(Some(old_leader)).await;
     assert_ne!(leader, old_leader);

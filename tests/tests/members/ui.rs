@@ -1,4 +1,4 @@
-//! The web UI in a real browser: driven by clicks and keystrokes, as a user would.
+//! The web UI in a real browser: the tests click and type as a user would.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -1389,7 +1389,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
             page.submit(&[("name", name), ("password", password)]).await;
             page.wait_for_text(expected_text).await;
             if expected_text == "permission denied" {
-                // The guest may read only the prefix `own/` and the key `single`.
+                // The guest can read only the prefix `own/` and the key `single`.
                 page.click("Maintenance").await;
                 page.wait_for_text("requires a user with the root role").await;
                 assert!(!page.text().await.contains("Compact"));

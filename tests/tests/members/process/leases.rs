@@ -57,7 +57,7 @@ async fn keep_alive(client: Client, id: i64, ttl: i64) -> String {
     }
 }
 
-/// Makes a member other than `except` the leader, and returns its index.
+/// Makes a member other than `excluded_index` the leader, and returns its index.
 async fn move_leader_away(cluster: &Cluster, excluded_index: usize) -> usize {
     let condition = "another member is the leader";
     eventually(condition, CHANGE_TIMEOUT, || async {

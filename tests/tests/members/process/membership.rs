@@ -421,7 +421,7 @@ async fn wait_for_log(member: &Member, times: usize, expected: &[&str]) {
 /// etcd's `HealthInterval`.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Waits until a member has been connected to `others` peers for the health interval.
+/// Waits until a member has been connected to `peer_count` peers for the health interval.
 async fn wait_until_healthy(member: &Member, peer_count: usize) {
     wait_for_log(member, peer_count, &["peer became active"]).await;
     tokio::time::sleep(HEALTH_INTERVAL).await;

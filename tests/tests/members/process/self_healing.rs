@@ -53,7 +53,7 @@ async fn wait_for_snapshot(member: &Member) {
     .await;
 }
 
-/// The files under `directory` whose names contain `part`, sorted. Skips the `damaged-*` directories, where a repair
+/// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*` directories, where a repair
 /// keeps the corrupt files.
 fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
@@ -143,7 +143,7 @@ fn zero_last_block(member_dir: &Path) {
     edit(&newest_segment(member_dir), |bytes| bytes[block_start..].fill(0));
 }
 
-/// Returns the newest file with `part` in its name, from the newest RocksDB directory.
+/// Returns the newest file with `substring` in its name, from the newest RocksDB directory.
 fn database_file(member_dir: &Path, substring: &str) -> PathBuf {
     let manifest = files(&member_dir.join("store"), "MANIFEST").pop().unwrap();
     files(manifest.parent().unwrap(), substring).pop().unwrap()

@@ -16,7 +16,7 @@ async fn the_gateway_routes_clients_to_live_members() {
     with_test_timeout(async {
         let member = Member::start(server_under_test()).await;
         for binary in [Binary::Etcd, server_under_test()] {
-            // Every other connection is first routed to this dead address.
+            // Every second connection is first routed to this dead address.
             let dead_address = format!("127.0.0.1:{}", free_port());
             let listen_address = format!("127.0.0.1:{}", free_port());
             let child = Command::new(binary.path())

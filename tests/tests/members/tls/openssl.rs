@@ -197,7 +197,7 @@ async fn client_certificate_validation_matches_etcd() {
             for version in ["-tls1_2", "-tls1_3"] {
                 let served = is_served(dir, name, &member.address(), version);
                 if served != *expected {
-                    problems.push(format!("{} {name} {version}: {served}", binary.name()));
+                    problems.push(format!("{} {name} {version}: served={served}", binary.name()));
                 }
             }
         }
