@@ -53,8 +53,8 @@ async fn wait_for_snapshot(member: &Member) {
     .await;
 }
 
-/// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*` directories, where a repair
-/// keeps the corrupt files.
+/// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*` directories, where a
+/// repair keeps the corrupt files.
 fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
