@@ -137,7 +137,7 @@ fn setting_key(path: &str) -> Option<SettingKey> {
         .map(SettingKey::Option)
 }
 
-/// Converts JSON to a value. Returns `None` if an empty value keeps the default.
+/// Converts JSON to a value. Returns `None` if the option should keep its default.
 fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
     let type_error = || type_mismatch(option.file_key_path(), option.kind, json);
     let value = match option.kind {

@@ -32,8 +32,8 @@ impl LogDirectory {
         self.file_path(&segment_name(sequence))
     }
 
-    /// Creates the spare: a zeroed file that will become the next segment. Setting `stop` cancels the call. Only
-    /// background threads pass it.
+    /// Creates the spare: a zeroed file that will become the next segment. A background thread passes `stop`, a flag
+    /// that cancels the call.
     pub fn preallocate_spare(&self, bytes: u64, stop: Option<&AtomicBool>) -> Result<(), LogError> {
         let temp_path = self.file_path(UNFINISHED_SPARE_NAME);
         let file = self.disk.create(&temp_path).map_err(LogError::io("create", &temp_path))?;

@@ -44,7 +44,7 @@ impl SyncedEnd {
         let is_ahead = is_valid && (u64_at(&bytes, 0), u64_at(&bytes, 8)) > end;
         let mut opened = Self { file, path, is_ahead };
         if !is_ahead {
-            // The log is durable up to `end`. Writing now allocates the block, so later writes work on a full disk.
+            // The log is durable up to `end`. This write allocates the block, so later ones work on a full disk.
             opened.write(end)?;
         }
         Ok(opened)

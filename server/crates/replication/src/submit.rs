@@ -166,9 +166,9 @@ impl Replication {
     /// Waits until a command is applied locally or was definitely dropped. Returns `None` if it was dropped and can be
     /// resent.
     ///
-    /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of `sent.term`
-    /// can follow. A later term that is reached by installing a snapshot does not prove that the command was dropped,
-    /// because the snapshot may include the command.
+    /// Terms never decrease along the log, so once an entry of a later term is applied, no more entries of
+    /// `sent_term.term` can follow. A later term that is reached by installing a snapshot does not prove that the
+    /// command was dropped, because the snapshot may include the command.
     async fn wait_applied_or_dropped<T>(
         &self,
         sent: AppliedTerm,

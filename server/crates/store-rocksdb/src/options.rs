@@ -71,8 +71,8 @@ const MEBIBYTE: usize = 1024 * KIBIBYTE;
 #[derive(Clone, Debug)]
 pub struct RocksDbOptions {
     /// The memory for memtables and the block cache together. Memtables may use three fifths of it, up to 48 MiB.
-    /// Default 80 MiB, minimum 4 MiB. This excludes compactions and allocator overhead. More memory speeds up reads of
-    /// a large database, but not writes. The filter on `latest` needs about 1.25 bytes per key.
+    /// Default 80 MiB, minimum 4 MiB. Compactions and allocator overhead use extra memory. More memory speeds up reads
+    /// of a large database, but not writes. The filter on `latest` needs about 1.25 bytes per key.
     pub memory_bytes: usize,
     /// Key-value pairs up to this size are also inlined in `latest`, so that a read needs one lookup instead of two. 0
     /// disables inlining. Default 1 KiB: above that, the write amplification outweighs the gain.

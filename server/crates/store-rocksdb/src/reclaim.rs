@@ -210,9 +210,9 @@ impl Reclaimer {
         }
     }
 
-    /// Records a bulk deletion. A large deletion arrives as several batches, so a range that closely follows another in
-    /// time is merged with it. The batch with the lowest keys arrives last: the store buffers those keys until it
-    /// commits, but writes (spills) the higher keys early to save memory.
+    /// Records a bulk deletion. A large deletion arrives as several batches, so ranges that arrive in quick succession
+    /// are merged. The batch with the lowest keys arrives last: the store buffers those keys until it commits, but
+    /// writes (spills) the higher keys early to save memory.
     pub(crate) fn record_deletions(&self, mut new: SlowRange, now: Instant) {
         let previous = self.state.last_deletions.lock().replace((new.clone(), now));
         if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous

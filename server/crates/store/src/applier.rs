@@ -66,7 +66,7 @@ pub struct Applier {
     negative_cache: HashSet<Bytes>,
     /// The bytes of `prev_kv` preloaded in this batch.
     prev_kv_bytes: usize,
-    /// The current command preloads until `prev_kv_bytes` reaches this; 0 if no watcher wants `prev_kv`.
+    /// The current command preloads `prev_kv` until `prev_kv_bytes` reaches this; 0 if no watcher needs it.
     prev_kv_bytes_max: usize,
     /// See [`Committed::counts_rebuilt`].
     counts_rebuilt: bool,

@@ -102,8 +102,8 @@ impl Reader {
         prefixes.into_iter().map(|prefix| self.prefix_stats(prefix, samples)).collect()
     }
 
-    /// Searches for keys with this prefix that contain all `words`, which must be lowercase. `after` is the last key
-    /// of the previous page. Returns a partial result as soon as `is_cancelled` returns true.
+    /// Searches for keys with this prefix that contain all the lowercase `search_terms`. `after` is the last key of the
+    /// previous page. Returns a partial result as soon as `is_cancelled` returns true.
     ///
     /// # Errors
     /// [`ReadError::Engine`] if the engine fails.

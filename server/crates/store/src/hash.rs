@@ -28,8 +28,8 @@ pub(crate) enum HashPurpose {
     Compaction,
 }
 
-/// Computes HashKV at `revision`. `compacted` is the compact revision, and `finished` the revision of the last
-/// physically finished compaction. The caller must check afterwards that the compact revision has not changed.
+/// Computes HashKV at `revision`. `finished_revision` is the revision of the last physically finished compaction. The
+/// caller must check afterwards that the compact revision has not changed.
 pub(crate) fn hash_at(
     engine: &dyn Engine,
     revision: i64,

@@ -42,7 +42,7 @@ pub(crate) trait View {
         self.shared().last_deletion.load(Ordering::Acquire)
     }
 
-    /// The part of a range in which earlier reads of this view may have observed a deletion after `revision`.
+    /// The part of a range in which earlier reads of this view may have missed a key deleted after `revision`.
     fn deletion_span(&self, range: KeyRange, revision: i64) -> Option<KeyRange> {
         let last_deletion = self.last_deletion();
         if last_deletion <= revision {
@@ -238,7 +238,7 @@ pub(crate) fn get_live(
     Ok(resolve(view, vec![(key, row)], revision, needed)?.pop())
 }
 
-/// Visits every key in the range that is live at `revision`, in order. `expected` is how many keys the visitor is
+/// Visits every key in the range that is live at `revision`, in order. `expected_keys` is how many keys the visitor is
 /// likely to take, or 0 for all.
 pub(crate) fn scan_live(
     view: &impl View,
