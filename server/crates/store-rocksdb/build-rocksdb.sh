@@ -100,12 +100,12 @@ source_dir() {
 }
 
 default_jobs() {
-    local cores free_kib fit
+    local cores free_kib jobs_max
     cores=$(nproc)
     free_kib=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo)
-    fit=$((free_kib / unit_memory_kib))
-    [ "$fit" -ge 1 ] || fit=1
-    echo $((cores < fit ? cores : fit))
+    jobs_max=$((free_kib / unit_memory_kib))
+    [ "$jobs_max" -ge 1 ] || jobs_max=1
+    echo $((cores < jobs_max ? cores : jobs_max))
 }
 
 architecture=${2:-$(uname -m)}

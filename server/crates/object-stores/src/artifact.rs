@@ -60,14 +60,14 @@ pub async fn download(
         let reader = StreamReader::new(stream.map_err(io::Error::from));
         let mut input = HashingIo::new(SyncIoBridge::new(reader));
         let buffered = BufReader::with_capacity(BUFFER_BYTES, &mut input);
-        let decoded = read(buffered, &name, key.as_deref(), &mut file);
+        let decode_result = read(buffered, &name, key.as_deref(), &mut file);
         // The checksum covers the whole artifact, even if decoding stopped early.
         io::copy(&mut input, &mut io::sink())?;
         let (_, actual) = input.finalize();
         if let Some(expected) = sha256.filter(|expected| *expected != actual) {
             bail!("{name} is damaged: its checksum is {actual}, expected {expected}");
         }
-        decoded.with_context(|| format!("{name} cannot be read"))
+        decode_result.with_context(|| format!("{name} cannot be read"))
     })
     .await?
 }
@@ -117,9 +117,9 @@ pub fn read(
     };
     let identities = identities(key)?.into_identities()?;
     let identities = identities.iter().map(|identity| identity.as_ref() as _);
-    let plain =
+    let decrypted =
         Decryptor::new_buffered(artifact)?.decrypt(identities).context(WrongDecryptionKey)?;
-    Ok(decompress(BufReader::new(plain), name, snapshot)?)
+    Ok(decompress(BufReader::new(decrypted), name, snapshot)?)
 }
 
 fn decompress(mut artifact: impl BufRead, name: &str, snapshot: &mut impl Write) -> io::Result<()> {

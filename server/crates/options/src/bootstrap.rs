@@ -148,14 +148,14 @@ pub fn check_same_addresses(
     left: &[ListenUrl],
     right: &[ListenUrl],
 ) -> Result<(), AddressMismatch> {
-    let quoted = |urls: &[ListenUrl]| {
+    let quote_list = |urls: &[ListenUrl]| {
         format!(
             "[{}]",
             urls.iter().map(|url| format!("{:?}", url.to_string())).collect::<Vec<_>>().join(" ")
         )
     };
     if left.len() != right.len() {
-        return Err(AddressMismatch::Count(quoted(left), quoted(right)));
+        return Err(AddressMismatch::Count(quote_list(left), quote_list(right)));
     }
     if left == right {
         return Ok(());

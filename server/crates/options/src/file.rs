@@ -99,7 +99,7 @@ fn apply(
         // Legacy options are ignored, whatever the type of their value.
         Some(SettingKey::Option(option)) if is_legacy(option) => Ok(()),
         Some(SettingKey::Option(option)) => {
-            if let Some(value) = value(option, json)? {
+            if let Some(value) = parse_value(option, json)? {
                 settings.set_value(option, value);
             }
             Ok(())
@@ -138,7 +138,7 @@ fn setting_key(path: &str) -> Option<SettingKey> {
 }
 
 /// Converts JSON to a value. Returns `None` if the option should keep its default.
-fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
+fn parse_value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError> {
     let type_error = || type_mismatch(option.file_key_path(), option.kind, json);
     let value = match option.kind {
         Kind::Boolean => Value::Boolean(json.as_bool().ok_or_else(type_error)?),
@@ -155,15 +155,15 @@ fn value(option: &OptionSpec, json: &Json) -> Result<Option<Value>, ConfigError>
         Kind::Choice(_) | Kind::Urls | Kind::UrlsOrWildcard if json.as_str() == Some("") => {
             return Ok(None);
         }
-        Kind::Choice(words) => {
-            let word = as_string(json).ok_or_else(type_error)?;
-            if !words.contains(&word.as_str()) {
+        Kind::Choice(choices) => {
+            let choice = as_string(json).ok_or_else(type_error)?;
+            if !choices.contains(&choice.as_str()) {
                 return Err(ConfigError::invalid(match option.name {
-                    "initial-cluster-state" => format!("unexpected clusterState {word:?}"),
-                    name => format!("invalid value {word:?} for {name}"),
+                    "initial-cluster-state" => format!("unexpected clusterState {choice:?}"),
+                    name => format!("invalid value {choice:?} for {name}"),
                 }));
             }
-            Value::Text(word)
+            Value::Text(choice)
         }
         Kind::Urls | Kind::UrlsOrWildcard => {
             let text = as_string(json).ok_or_else(type_error)?;
@@ -276,7 +276,7 @@ mod tests {
 
     use super::*;
 
-    fn read(text: &str) -> Result<(Settings, Vec<Notice>), ConfigError> {
+    fn parse_with_notices(text: &str) -> Result<(Settings, Vec<Notice>), ConfigError> {
         let mut notices = Vec::new();
         parse(text, &mut notices).map(|settings| (settings, notices))
     }
@@ -288,7 +288,7 @@ mod tests {
             "{\"name\": \"a\", \"heartbeat-interval\": 50, \"log-outputs\": [\"stderr\", \"stdout\"], \"watch-progress-notify-interval\": 5000000000}",
             "---\nname: 'a' # a comment\nheartbeat-interval: 50\nlog-outputs:\n- stderr\n- stdout\nexperimental-watch-progress-notify-interval: 5000000000\n",
         ] {
-            let (settings, notices) = read(text).expect(text);
+            let (settings, notices) = parse_with_notices(text).expect(text);
             let options = settings.options();
             assert_eq!(options.name, "a");
             assert_eq!(options.heartbeat_interval, Duration::from_millis(50));
@@ -301,16 +301,16 @@ mod tests {
     #[test]
     fn absent_values_keep_the_default() {
         let (settings, _) =
-            read("data-dir:\ncors:\nlisten-peer-urls: ''\ninitial-cluster: null\nclient-transport-security:\n  cert-file:\n")
+            parse_with_notices("data-dir:\ncors:\nlisten-peer-urls: ''\ninitial-cluster: null\nclient-transport-security:\n  cert-file:\n")
                 .expect("valid");
         assert!(settings.explicitly_set().next().is_none());
-        assert!(read("").is_ok());
-        assert!(read("# nothing\n").is_ok());
+        assert!(parse_with_notices("").is_ok());
+        assert!(parse_with_notices("# nothing\n").is_ok());
     }
 
     #[test]
     fn keys_and_numbers_are_parsed_as_in_etcd() {
-        let (settings, notices) = read(
+        let (settings, notices) = parse_with_notices(
             "Name: a\nname: b\nsnapshot-count: 1e4\nmax-txn-ops: 010\nquota-backend-bytes: 8589934592.0\npre-vote: off\n",
         )
         .expect("valid");
@@ -325,7 +325,7 @@ mod tests {
 
     #[test]
     fn nested_keys_set_their_options() {
-        let (settings, notices) = read(
+        let (settings, notices) = parse_with_notices(
             "client-transport-security:\n  cert-file: a.crt\n  allowed-hostname: [x]\n  allowed-cn: [root]\npeer-transport-security:\n  auto-tls: true\nsocket-options:\n  reuse-port: true\n",
         )
         .expect("valid");
@@ -336,7 +336,7 @@ mod tests {
         assert!(options.socket_reuse_port);
         assert!(notices.is_empty());
 
-        let (settings, notices) = read(
+        let (settings, notices) = parse_with_notices(
             "discovery-config:\n  token: abc\n  client:\n    endpoints: [a:1, b:2]\n    dial-timeout: 1000000000\n    secure:\n      cacert: ca.pem\n      insecure-transport: false\n    auth:\n      username: me\n",
         )
         .expect("valid");
@@ -353,7 +353,7 @@ mod tests {
     #[test]
     fn unknown_keys_are_skipped_with_a_notice() {
         // As in etcd, `cert-file` is not a valid top-level key.
-        let (settings, notices) = read("nmae: a\ncert-file: x\n").expect("valid");
+        let (settings, notices) = parse_with_notices("nmae: a\ncert-file: x\n").expect("valid");
         assert!(settings.explicitly_set().next().is_none());
         assert_eq!(notices.len(), 2);
     }
@@ -398,7 +398,7 @@ mod tests {
             ("- a", "cannot unmarshal array into Go value"),
             ("a: [", "error converting YAML to JSON"),
         ] {
-            let error = read(text).expect_err(text).to_string();
+            let error = parse_with_notices(text).expect_err(text).to_string();
             assert!(error.contains(message), "{error}");
         }
     }

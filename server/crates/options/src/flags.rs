@@ -32,12 +32,12 @@ pub enum FlagError {
 /// # Errors
 /// [`FlagError::Help`] for `--help`, or [`FlagError::Invalid`] for the first unknown flag or missing or invalid value.
 pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
-    let mut line = CommandLine::default();
+    let mut command_line = CommandLine::default();
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         let Some((name, value)) = split(argument)? else {
             // Either `--`, which ends the flags, or a positional argument.
-            line.positional =
+            command_line.positional =
                 if argument == "--" { rest.next().cloned() } else { Some(argument.clone()) };
             break;
         };
@@ -55,9 +55,9 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                     FlagError::Invalid(format!("flag needs an argument: -{name}"))
                 })?);
         }
-        flag.apply(&mut line, name, value)?;
+        flag.apply(&mut command_line, name, value)?;
     }
-    Ok(line)
+    Ok(command_line)
 }
 
 /// Splits `-name`, `--name` or `-name=value`. Returns `None` for a non-flag.
@@ -101,20 +101,20 @@ impl Flag {
 
     fn apply(
         self,
-        line: &mut CommandLine,
+        command_line: &mut CommandLine,
         name: &str,
         value: Option<String>,
     ) -> Result<(), FlagError> {
         let text = value.unwrap_or_else(|| "true".to_owned());
         match self {
-            Self::ConfigFile => line.config_file = Some(text),
+            Self::ConfigFile => command_line.config_file = Some(text),
             Self::Version => {
-                line.version = parse_boolean(&text)
+                command_line.version = parse_boolean(&text)
                     .map_err(|error| bad_value(name, &text, true, &error.to_string()))?;
             }
             Self::Setting(key) => {
                 let is_boolean = matches!(key.kind(), super::value::Kind::Boolean);
-                line.settings.set_text(key, &text).map_err(|error| {
+                command_line.settings.set_text(key, &text).map_err(|error| {
                     let error = error.to_string() + &hints::for_invalid_value(key.kind());
                     bad_value(name, &text, is_boolean, &error)
                 })?;
@@ -136,7 +136,7 @@ fn bad_value(name: &str, text: &str, is_boolean: bool, error: &str) -> FlagError
 mod tests {
     use super::*;
 
-    fn read(arguments: &[&str]) -> Result<CommandLine, FlagError> {
+    fn parse_args(arguments: &[&str]) -> Result<CommandLine, FlagError> {
         parse(&arguments.iter().map(ToString::to_string).collect::<Vec<_>>())
     }
 
@@ -149,8 +149,8 @@ mod tests {
             &["--name=a"],
             &["--name=b", "--name", "a"],
         ] {
-            let line = read(arguments).expect("valid");
-            assert_eq!(line.settings.options().name, "a", "{arguments:?}");
+            let command_line = parse_args(arguments).expect("valid");
+            assert_eq!(command_line.settings.options().name, "a", "{arguments:?}");
         }
         for (arguments, value) in [
             (&["--pre-vote"][..], true),
@@ -158,22 +158,25 @@ mod tests {
             (&["--pre-vote=0"], false),
             (&["--experimental-peer-skip-client-san-verification", "--pre-vote"], true),
         ] {
-            let line = read(arguments).expect("valid");
-            assert_eq!(line.settings.options().pre_vote, value, "{arguments:?}");
+            let command_line = parse_args(arguments).expect("valid");
+            assert_eq!(command_line.settings.options().pre_vote, value, "{arguments:?}");
         }
         // A boolean never takes the next argument.
         assert_eq!(
-            read(&["--pre-vote", "false"]).expect("valid").positional.as_deref(),
+            parse_args(&["--pre-vote", "false"]).expect("valid").positional.as_deref(),
             Some("false")
         );
-        assert_eq!(read(&["--", "-name"]).expect("valid").positional.as_deref(), Some("-name"));
-        assert_eq!(read(&["-"]).expect("valid").positional.as_deref(), Some("-"));
         assert_eq!(
-            read(&["--name", "--pre-vote"]).expect("valid").settings.options().name,
+            parse_args(&["--", "-name"]).expect("valid").positional.as_deref(),
+            Some("-name")
+        );
+        assert_eq!(parse_args(&["-"]).expect("valid").positional.as_deref(), Some("-"));
+        assert_eq!(
+            parse_args(&["--name", "--pre-vote"]).expect("valid").settings.options().name,
             "--pre-vote"
         );
-        assert_eq!(read(&["--name="]).expect("valid").settings.options().name, "");
-        assert!(read(&["--version"]).expect("valid").version);
+        assert_eq!(parse_args(&["--name="]).expect("valid").settings.options().name, "");
+        assert!(parse_args(&["--version"]).expect("valid").version);
     }
 
     #[test]
@@ -200,16 +203,16 @@ mod tests {
                 "invalid value \"localhost\" for flag -listen-client-urls: URL scheme must be http, https, unix, or unixs: localhost",
             ),
         ] {
-            let Err(FlagError::Invalid(error)) = read(arguments) else { panic!("{text}") };
+            let Err(FlagError::Invalid(error)) = parse_args(arguments) else { panic!("{text}") };
             assert_eq!(error.lines().next(), Some(text));
         }
-        assert_eq!(read(&["--help"]).expect_err("help"), FlagError::Help);
-        assert_eq!(read(&["-h"]).expect_err("help"), FlagError::Help);
+        assert_eq!(parse_args(&["--help"]).expect_err("help"), FlagError::Help);
+        assert_eq!(parse_args(&["-h"]).expect_err("help"), FlagError::Help);
     }
 
     #[test]
     fn deprecated_names_are_accepted() {
-        let line = read(&[
+        let command_line = parse_args(&[
             "--experimental-watch-progress-notify-interval=5s",
             "--experimental-initial-corrupt-check",
             "--experimental-compact-hash-check-enabled=true",
@@ -218,7 +221,7 @@ mod tests {
             "--enable-v2=true",
         ])
         .expect("valid");
-        let options = line.settings.options();
+        let options = command_line.settings.options();
         assert_eq!(options.watch_progress_notify_interval.as_secs(), 5);
         assert!(options.feature_gates.is_enabled("InitialCorruptCheck"));
         assert!(options.feature_gates.is_enabled("CompactHashCheck"));

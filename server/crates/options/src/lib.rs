@@ -190,11 +190,11 @@ impl Config {
             Some((program, rest)) => (program.as_str(), rest),
             None => ("metastore", &[][..]),
         };
-        read(program, arguments, &environment)
+        parse_config(program, arguments, &environment)
     }
 }
 
-fn read(
+fn parse_config(
     program: &str,
     arguments: &[String],
     environment: &[(String, String)],
@@ -220,12 +220,12 @@ fn read(
     }
 
     let mut notices = Vec::new();
-    let from_environment = || {
+    let path_from_environment = || {
         let (_, path) =
             environment.iter().find(|(name, _)| name == environment::CONFIG_FILE_VARIABLE)?;
         Some(path.clone()).filter(|path| !path.is_empty())
     };
-    let path = line.config_file.filter(|path| !path.is_empty()).or_else(from_environment);
+    let path = line.config_file.filter(|path| !path.is_empty()).or_else(path_from_environment);
     let (settings, has_file) = if let Some(path) = path {
         let settings = read_file(Path::new(&path), &mut notices)?;
         notices.push(
@@ -271,8 +271,8 @@ pub mod fuzzing {
             .iter()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (OsString::from(name), OsString::from(value)));
-        let words = ["metastore"].iter().chain(&arguments).map(OsString::from);
-        match Config::from_process(words, environment) {
+        let argv = ["metastore"].iter().chain(&arguments).map(OsString::from);
+        match Config::from_process(argv, environment) {
             Ok(Parsed::Start { config, .. }) => drop(config.effective()),
             Ok(_) => {}
             Err(error) => assert!(!error.to_string().trim().is_empty(), "empty error message"),

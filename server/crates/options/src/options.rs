@@ -193,8 +193,8 @@ impl OptionSpec {
 #[must_use]
 pub fn find(name: &str) -> Option<&'static OptionSpec> {
     OPTIONS.iter().find(|option| option.name == name).or_else(|| {
-        let stable = name.strip_prefix("experimental-")?;
-        OPTIONS.iter().find(|option| option.name == stable && option.group != Group::MetaStore)
+        let stable_name = name.strip_prefix("experimental-")?;
+        OPTIONS.iter().find(|option| option.name == stable_name && option.group != Group::MetaStore)
     })
 }
 
@@ -268,7 +268,7 @@ fn client_threads(threads: usize) -> usize {
 }
 
 /// Converts an option's value to its field's type, using the row's conversion if it has one.
-macro_rules! typed {
+macro_rules! convert_value {
     ($value:expr) => {
         $value.into()
     };
@@ -293,7 +293,7 @@ macro_rules! options {
             /// Builds the options by calling `value_of` for each one.
             pub(super) fn new(value_of: impl Fn(&OptionSpec) -> Value) -> Self {
                 Self {
-                    $($($field: typed!(value_of(&$option) $(, $convert)?),)?)*
+                    $($($field: convert_value!(value_of(&$option) $(, $convert)?),)?)*
                 }
             }
         }

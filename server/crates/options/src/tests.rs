@@ -94,16 +94,17 @@ fn the_default_directory_depends_on_member_and_binary_name() {
 
 #[test]
 fn startup_fails_if_data_is_in_the_default_directory_of_the_other_binary_name() {
-    for (owner, other) in [("etcd", "metastore"), ("metastore", "etcd")] {
+    for (owning_binary, other) in [("etcd", "metastore"), ("metastore", "etcd")] {
         let directory = tempfile::tempdir().unwrap();
-        std::fs::create_dir_all(directory.path().join(format!("a.{owner}/member"))).unwrap();
+        std::fs::create_dir_all(directory.path().join(format!("a.{owning_binary}/member")))
+            .unwrap();
         // Using an absolute path as the member name makes the test independent of the working directory.
         let name = format!("--name={}/a", directory.path().display());
         let Err(error) = parse_as(other, &[name.as_str()], &[]) else {
             panic!("{other} should not start")
         };
         assert!(error.to_string().contains("--data-dir is not set"), "{error}");
-        assert!(parse_as(owner, &[name.as_str()], &[]).is_ok());
+        assert!(parse_as(owning_binary, &[name.as_str()], &[]).is_ok());
         assert!(parse_as(other, &[name.as_str(), "--data-dir=/x"], &[]).is_ok());
     }
 }
@@ -528,7 +529,7 @@ fn mutated_command_lines_do_not_panic() {
         b"--auto-compaction-mode=revision\n--auto-compaction-retention=1h30m\n--feature-gates=AllAlpha=true,CompactHashCheck=false\n--log-level=debug",
         b"ETCD_NAME=x\nETCD_CERT_FILE=a\nETCD_CIPHER_SUITES=TLS_AES_128_GCM_SHA256\n--auth-token=jwt,sign-method=RS256,ttl=10m",
     ];
-    let mut words: Vec<Vec<u8>> =
+    let mut dictionary: Vec<Vec<u8>> =
         OPTIONS.iter().map(|option| format!("\n--{}=", option.name).into_bytes()).collect();
     for word in [
         "\n",
@@ -545,10 +546,10 @@ fn mutated_command_lines_do_not_panic() {
         ":0",
         "\nETCD_",
     ] {
-        words.push(word.as_bytes().to_vec());
+        dictionary.push(word.as_bytes().to_vec());
     }
-    let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-    metastore_mutations::for_each_mutation(&corpus, &words, fuzzing::command_line);
+    let dictionary: Vec<&[u8]> = dictionary.iter().map(Vec::as_slice).collect();
+    metastore_mutations::for_each_mutation(&corpus, &dictionary, fuzzing::command_line);
 }
 
 #[test]
@@ -559,7 +560,7 @@ fn mutated_files_do_not_panic() {
         b"{\"name\": \"a\", \"election-timeout\": 1000, \"feature-gates\": \"AllBeta=true\", \"log-outputs\": [stderr]}",
         b"auto-compaction-retention: \"1h\"\nwatch-progress-notify-interval: 5000000000\ncors: '*'\nanchor: &a {b: *a}\n",
     ];
-    let words: [&[u8]; 18] = [
+    let dictionary: [&[u8]; 18] = [
         b"\n  ",
         b": ",
         b"- ",
@@ -579,7 +580,7 @@ fn mutated_files_do_not_panic() {
         b"0o17",
         b"? ",
     ];
-    metastore_mutations::for_each_mutation(&corpus, &words, fuzzing::file);
+    metastore_mutations::for_each_mutation(&corpus, &dictionary, fuzzing::file);
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) fn client_settings(options: &Options) -> TlsSettings {
         allowed_common_names: non_empty(&options.client_cert_allowed_cn),
         allowed_hostnames: non_empty(&options.client_cert_allowed_hostname),
         auto: options.auto_tls,
-        ..common(options)
+        ..common_settings(options)
     }
 }
 
@@ -33,7 +33,7 @@ pub(super) fn peer_settings(options: &Options) -> TlsSettings {
         allowed_hostnames: non_empty(&options.peer_cert_allowed_hostname),
         skip_client_san_verification: options.peer_skip_client_san_verification,
         auto: options.peer_auto_tls,
-        ..common(options)
+        ..common_settings(options)
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn mirror_settings(options: &Options) -> Option<TlsSettings> {
     is_configured.then_some(tls)
 }
 
-fn common(options: &Options) -> TlsSettings {
+fn common_settings(options: &Options) -> TlsSettings {
     // `validate` has rejected invalid versions.
     let version = |text: &str| TlsVersion::parse(text).unwrap_or_default();
     TlsSettings {

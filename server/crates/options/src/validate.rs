@@ -126,8 +126,8 @@ fn check_rotation(
     if !options.enable_log_rotation {
         return Ok(None);
     }
-    let files = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
-    if files > 1 || (files == 0 && outputs.len() == 1) {
+    let file_count = outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count();
+    if file_count > 1 || (file_count == 0 && outputs.len() == 1) {
         return Err(ConfigError::invalid(
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
         ));
@@ -261,32 +261,32 @@ fn check_bootstrap_options(options: &Options, settings: &Settings) -> Result<(),
 }
 
 fn check_timeouts(options: &Options) -> Result<(), ConfigError> {
-    let heartbeat = options.heartbeat_interval.as_millis();
-    let election = options.election_timeout.as_millis();
-    if heartbeat == 0 {
+    let heartbeat_ms = options.heartbeat_interval.as_millis();
+    let election_ms = options.election_timeout.as_millis();
+    if heartbeat_ms == 0 {
         return Err(ConfigError::invalid("--heartbeat-interval must be >0 (set to 0ms)"));
     }
-    if election == 0 {
+    if election_ms == 0 {
         return Err(ConfigError::invalid("--election-timeout must be >0 (set to 0ms)"));
     }
-    if heartbeat * HEARTBEATS_PER_ELECTION > election {
+    if heartbeat_ms * HEARTBEATS_PER_ELECTION > election_ms {
         return Err(ConfigError::invalid(format!(
-            "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
+            "--election-timeout[{election_ms}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat_ms}ms]"
         )));
     }
-    if election > ELECTION_MS_MAX {
+    if election_ms > ELECTION_MS_MAX {
         return Err(ConfigError::invalid(format!(
-            "--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
+            "--election-timeout[{election_ms}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
         )));
     }
     Ok(())
 }
 
 fn check_request_size(options: &Options) -> Result<(), ConfigError> {
-    let request = options.max_request_bytes;
-    if request > COMMAND_BYTES_MAX {
+    let max_bytes = options.max_request_bytes;
+    if max_bytes > COMMAND_BYTES_MAX {
         return Err(ConfigError::invalid(format!(
-            "--max-request-bytes[{request}] is too large, and should be at most {COMMAND_BYTES_MAX}"
+            "--max-request-bytes[{max_bytes}] is too large, and should be at most {COMMAND_BYTES_MAX}"
         )));
     }
     Ok(())
@@ -444,11 +444,11 @@ fn warn_about_sizes(options: &Options, notices: &mut Vec<Notice>) {
                 .with("recommended-maximum-quota-size-bytes", &QUOTA_WARNING_BYTES.to_string()),
         );
     }
-    let request = options.max_request_bytes;
-    if request > REQUEST_WARNING_BYTES {
+    let max_bytes = options.max_request_bytes;
+    if max_bytes > REQUEST_WARNING_BYTES {
         notices.push(
             Notice::warn("exceeded recommended request limit")
-                .with("max-request-bytes", &request.to_string())
+                .with("max-request-bytes", &max_bytes.to_string())
                 .with("recommended-request-bytes", &REQUEST_WARNING_BYTES.to_string()),
         );
     }

@@ -81,8 +81,8 @@ impl Kind {
             Self::Urls => "URLs".to_owned(),
             Self::UrlsOrWildcard => "URLs or `*`".to_owned(),
             Self::Set | Self::List => "comma-separated list".to_owned(),
-            Self::Choice(words) => {
-                words.iter().map(|word| format!("`{word}`")).collect::<Vec<_>>().join(" or ")
+            Self::Choice(items) => {
+                items.iter().map(|item| format!("`{item}`")).collect::<Vec<_>>().join(" or ")
             }
             Self::FeatureGates => "`Name=true,…`".to_owned(),
             Self::Legacy => "nothing".to_owned(),
@@ -128,14 +128,14 @@ impl Kind {
                 Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())
             }
             Self::Set => {
-                let mut words = split_list(text);
-                words.sort();
-                words.dedup();
-                Value::List(words)
+                let mut items = split_list(text);
+                items.sort();
+                items.dedup();
+                Value::List(items)
             }
             Self::List => Value::List(split_list(text)),
-            Self::Choice(words) => {
-                if !words.contains(&text) {
+            Self::Choice(items) => {
+                if !items.contains(&text) {
                     return Err(ValueError::Choice);
                 }
                 Value::Text(text.to_owned())
@@ -174,7 +174,7 @@ impl fmt::Display for Value {
             Self::Signed(value) => write!(formatter, "{value}"),
             Self::Duration(nanoseconds) => formatter.write_str(&format_duration(*nanoseconds)),
             Self::Urls(urls) => formatter.write_str(&metastore_network::join(urls)),
-            Self::List(words) => formatter.write_str(&words.join(",")),
+            Self::List(items) => formatter.write_str(&items.join(",")),
             Self::Gates(gates) => write!(formatter, "{gates}"),
         }
     }
@@ -229,6 +229,6 @@ impl_from_value! {
     Duration: Value::Duration(nanoseconds) => Self::from_nanos(u64::try_from(nanoseconds).unwrap_or(0));
     Option<Duration>: value @ Value::Duration(_) => Some(value.into()).filter(|time: &Duration| !time.is_zero());
     Vec<ListenUrl>: Value::Urls(urls) => urls;
-    Vec<String>: Value::List(words) => words;
+    Vec<String>: Value::List(items) => items;
     FeatureGates: Value::Gates(gates) => gates;
 }

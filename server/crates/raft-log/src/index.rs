@@ -52,15 +52,15 @@ impl SparseIndex {
 
     /// The index of the first entry that is stored in `segment` or in a later segment.
     pub fn first_in(&self, segment: u64) -> Option<u64> {
-        let before = self.points.partition_point(|point| point.segment < segment);
-        self.points.get(before).map(|point| point.index)
+        let position = self.points.partition_point(|point| point.segment < segment);
+        self.points.get(position).map(|point| point.index)
     }
 
     /// The point to read `index` from, and the log index at which the next point starts.
     pub fn find(&self, index: u64) -> Option<(IndexPoint, Option<u64>)> {
-        let after = self.points.partition_point(|point| point.index <= index);
-        let point = *self.points.get(after.checked_sub(1)?)?;
-        let next = self.points.get(after).map(|point| point.index);
+        let next_position = self.points.partition_point(|point| point.index <= index);
+        let point = *self.points.get(next_position.checked_sub(1)?)?;
+        let next = self.points.get(next_position).map(|point| point.index);
         Some((point, next))
     }
 }

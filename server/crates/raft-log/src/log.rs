@@ -336,11 +336,11 @@ impl RaftLog {
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
                 Err(error) => return Err(error),
             }
-            let read_to = entries.last().map_or(from.0, |entry| entry.index.0 + 1);
-            if read_to == next {
+            let batch_end = entries.last().map_or(from.0, |entry| entry.index.0 + 1);
+            if batch_end == next {
                 break;
             }
-            next = read_to;
+            next = batch_end;
         }
         Ok(entries)
     }
@@ -628,20 +628,21 @@ fn read_from_segment(
 ) -> Result<(), LogError> {
     let mut reader = RecordReader::new(segment, READ_CHUNK_BYTES);
     let mut offset = point.offset;
-    let mut expected = point.index;
-    while expected < end {
+    let mut expected_index = point.index;
+    while expected_index < end {
         let record = reader.record(offset).map_err(LogError::io("read", &segment.path))?;
         let Some((header, payload)) = record else {
-            let reason = format!("no valid record where entry {expected} was written");
+            let reason = format!("no valid record where entry {expected_index} was written");
             return Err(LogError::corrupt(&segment.path, offset, reason));
         };
         if header.kind == RecordKind::Entry {
-            let position = decode_position(payload).filter(|found| found.index.0 == expected);
+            let position = decode_position(payload).filter(|found| found.index.0 == expected_index);
             let Some(position) = position else {
-                let reason = format!("found a different entry where entry {expected} was written");
+                let reason =
+                    format!("found a different entry where entry {expected_index} was written");
                 return Err(LogError::corrupt(&segment.path, offset, reason));
             };
-            if expected >= next {
+            if expected_index >= next {
                 let payload = &payload[crate::record::ENTRY_PREFIX_BYTES..];
                 if !budget.take(payload.len()) {
                     return Ok(());
@@ -652,7 +653,7 @@ fn read_from_segment(
                     payload: Bytes::copy_from_slice(payload),
                 });
             }
-            expected += 1;
+            expected_index += 1;
         }
         offset += header.record_bytes();
     }

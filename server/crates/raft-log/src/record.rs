@@ -181,14 +181,14 @@ pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
 mod tests {
     use super::*;
 
-    const FRAME: RecordFraming = RecordFraming { seed: 7, group: 42, group_start: 4096 };
+    const FRAMING: RecordFraming = RecordFraming { seed: 7, group: 42, group_start: 4096 };
 
     #[test]
     fn a_record_round_trips() {
-        for payload in [0_usize, 1, 7, 8, 9, 1000] {
-            let payload = vec![0xab; payload];
+        for length in [0_usize, 1, 7, 8, 9, 1000] {
+            let payload = vec![0xab; length];
             let mut buffer = Vec::new();
-            FRAME.put(&mut buffer, RecordKind::Vote, [&payload, b"x"]);
+            FRAMING.put(&mut buffer, RecordKind::Vote, [&payload, b"x"]);
             assert_eq!(buffer.len() % 8, 0);
             let header = RecordHeader::parse(&buffer).unwrap();
             assert_eq!(header.kind, RecordKind::Vote);
@@ -203,7 +203,7 @@ mod tests {
     #[test]
     fn every_bit_flip_is_detected() {
         let mut buffer = Vec::new();
-        FRAME.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
+        FRAMING.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
         for bit in 0..buffer.len() * 8 {
             buffer[bit / 8] ^= 1 << (bit % 8);
             assert!(!is_intact(&buffer, 7), "bit {bit}");
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn a_record_of_another_segment_never_validates() {
         let mut buffer = Vec::new();
-        FRAME.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
+        FRAMING.put(&mut buffer, RecordKind::Vote, [b"hello", b""]);
         for seed in (0..100_000).filter(|seed| *seed != 7) {
             assert!(!is_intact(&buffer, seed));
         }

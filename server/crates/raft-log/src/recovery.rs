@@ -76,10 +76,10 @@ pub(crate) fn recover(directory: &LogDirectory, segment_bytes: u64) -> Result<Re
     // sequence numbers. `Replay::finish` checks that they hold the whole log.
     let is_gap = |pair: &[u64]| pair[0] + 1 != pair[1];
     let suffix_start = sequences.windows(2).rposition(is_gap).map_or(0, |at| at + 1);
-    let leftovers: Vec<u64> = sequences.drain(..suffix_start).collect();
+    let purged_sequences: Vec<u64> = sequences.drain(..suffix_start).collect();
     let mut recovered = read_segments(directory, &sequences)?;
     recovered.spare_ready = spare_ready;
-    for sequence in leftovers {
+    for sequence in purged_sequences {
         directory.retire_segment(&directory.segment_path(sequence), false)?;
     }
     // The records may only be in the page cache, if the previous process was killed before its sync. We are about to
@@ -100,9 +100,9 @@ pub(crate) fn active_segment(segments: &BTreeMap<u64, Arc<Segment>>) -> Arc<Segm
 
 /// Rejects unrelated files in the directory of a new log, because they most likely mean that the path is wrong.
 fn check_no_foreign_files(directory: &LogDirectory, names: &[String]) -> Result<(), LogError> {
-    let known = [LOCK_NAME, SPARE_NAME, UNFINISHED_SPARE_NAME, SYNCED_END_NAME, "lost+found"];
+    let known_names = [LOCK_NAME, SPARE_NAME, UNFINISHED_SPARE_NAME, SYNCED_END_NAME, "lost+found"];
     let is_known = |name: &str| {
-        known.contains(&name) || name.starts_with('.') || name.starts_with(QUARANTINE_PREFIX)
+        known_names.contains(&name) || name.starts_with('.') || name.starts_with(QUARANTINE_PREFIX)
     };
     match names.iter().find(|name| !is_known(name)) {
         Some(name) => Err(LogError::Foreign {
@@ -141,18 +141,18 @@ fn create_log(
 }
 
 fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovered, LogError> {
-    let mut opened = Vec::with_capacity(sequences.len());
+    let mut segment_files = Vec::with_capacity(sequences.len());
     for &sequence in sequences {
         let path = directory.segment_path(sequence);
         let file = directory.disk.open(&path).map_err(LogError::io("open", &path))?;
         let header = SegmentHeader::read(&*file, &path, sequence, directory.identity)?;
         let segment = Arc::new(Segment { sequence, path, file, bytes: header.segment_bytes });
-        opened.push((segment, header));
+        segment_files.push((segment, header));
     }
-    let (oldest, oldest_header) = opened.first().expect("there is at least one segment");
+    let (oldest, oldest_header) = segment_files.first().expect("there is at least one segment");
     let mut replay = Replay { next: oldest_header.first_index, ..Replay::default() };
-    for (position, (segment, header)) in opened.iter().enumerate() {
-        let successor = opened.get(position + 1).map(|(_, header)| header);
+    for (position, (segment, header)) in segment_files.iter().enumerate() {
+        let successor = segment_files.get(position + 1).map(|(_, header)| header);
         replay.read_segment(segment, header, successor)?;
     }
     let state = replay.finish(&oldest.path, oldest.sequence)?;
@@ -161,7 +161,10 @@ fn read_segments(directory: &LogDirectory, sequences: &[u64]) -> Result<Recovere
         state,
         index,
         spacing,
-        segments: opened.into_iter().map(|(segment, _)| (segment.sequence, segment)).collect(),
+        segments: segment_files
+            .into_iter()
+            .map(|(segment, _)| (segment.sequence, segment))
+            .collect(),
         offset,
         group: group + 1,
         spare_ready: false,
@@ -408,8 +411,9 @@ impl Replay {
             state.last = state.purged;
         }
         // The saved commit position may refer to entries that were later truncated.
-        let last = next_index(state.last);
-        state.committed = state.committed.filter(|committed| next_index(Some(*committed)) <= last);
+        let log_end = next_index(state.last);
+        state.committed =
+            state.committed.filter(|committed| next_index(Some(*committed)) <= log_end);
         Ok(state)
     }
 }

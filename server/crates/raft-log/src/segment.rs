@@ -210,14 +210,14 @@ impl SegmentHeader {
 pub(crate) struct RecordReader<'a> {
     segment: &'a Segment,
     buffer: Vec<u8>,
-    start: u64,
+    buffer_offset: u64,
     chunk_bytes: usize,
 }
 
 impl<'a> RecordReader<'a> {
     /// `chunk_bytes` is the minimum read size.
     pub fn new(segment: &'a Segment, chunk_bytes: usize) -> Self {
-        Self { segment, buffer: Vec::new(), start: 0, chunk_bytes }
+        Self { segment, buffer: Vec::new(), buffer_offset: 0, chunk_bytes }
     }
 
     /// The bytes at an offset, or `None` if they extend past the end of the segment.
@@ -226,15 +226,15 @@ impl<'a> RecordReader<'a> {
         if end > self.segment.bytes {
             return Ok(None);
         }
-        if offset < self.start || end > self.start + self.buffer.len() as u64 {
+        if offset < self.buffer_offset || end > self.buffer_offset + self.buffer.len() as u64 {
             let remaining = self.segment.bytes - offset;
             let read_bytes = length.max(self.chunk_bytes) as u64;
             self.buffer.clear();
             self.buffer.resize(read_bytes.min(remaining) as usize, 0);
             self.segment.file.read_at(&mut self.buffer, offset)?;
-            self.start = offset;
+            self.buffer_offset = offset;
         }
-        let from = (offset - self.start) as usize;
+        let from = (offset - self.buffer_offset) as usize;
         Ok(Some(&self.buffer[from..from + length]))
     }
 

@@ -132,9 +132,9 @@ impl SimulatedDisk {
         state.powered_off = false;
         state.power_fails_at = None;
         state.kill_all_processes();
-        let surviving = choose(state.name_changes.len() + 1);
+        let surviving_changes = choose(state.name_changes.len() + 1);
         let changes = std::mem::take(&mut state.name_changes);
-        for change in changes.iter().take(surviving) {
+        for change in changes.iter().take(surviving_changes) {
             change.apply(&mut state.durable_names);
         }
         state.names = state.durable_names.clone();
@@ -203,7 +203,7 @@ impl State {
 
     /// Frees unlinked files that have no open handles.
     fn free_files(&mut self) {
-        let created = self.name_changes.iter().filter_map(|change| match change {
+        let created_files = self.name_changes.iter().filter_map(|change| match change {
             DirEntryChange::Create { file, .. } => Some(*file),
             DirEntryChange::Rename { .. } | DirEntryChange::Remove { .. } => None,
         });
@@ -212,7 +212,7 @@ impl State {
             .values()
             .chain(self.durable_names.values())
             .copied()
-            .chain(created)
+            .chain(created_files)
             .collect();
         self.files.retain(|file, state| {
             reachable.contains(file) || Arc::strong_count(&state.handles) > 1
@@ -307,9 +307,9 @@ impl FileState {
 
     fn lose_unsynced(&mut self, choose: &mut dyn FnMut(usize) -> usize) {
         for (sector, unsynced) in std::mem::take(&mut self.unsynced) {
-            let chosen = choose(unsynced.versions.len() + 1);
+            let version_index = choose(unsynced.versions.len() + 1);
             // Choosing `versions.len()` keeps the current content.
-            if let Some(version) = unsynced.versions.get(chosen) {
+            if let Some(version) = unsynced.versions.get(version_index) {
                 let start = sector * SECTOR_BYTES;
                 let end = (start + SECTOR_BYTES).min(self.content.len());
                 if start < end {

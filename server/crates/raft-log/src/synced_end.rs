@@ -19,7 +19,7 @@ use crate::error::LogError;
 use crate::record::{u32_at, u64_at};
 
 pub(crate) const SYNCED_END_NAME: &str = "end";
-const BYTES: usize = 20;
+const FILE_BYTES: usize = 20;
 
 /// A segment's sequence number and an offset in it.
 pub(crate) type SegmentOffset = (u64, u64);
@@ -38,21 +38,21 @@ impl SyncedEnd {
         let path = directory.file_path(SYNCED_END_NAME);
         let file = directory.disk.open(&path).or_else(|_| directory.disk.create(&path));
         let file = file.map_err(LogError::io("create", &path))?;
-        let mut bytes = [0; BYTES];
+        let mut bytes = [0; FILE_BYTES];
         let is_valid = file.read_at(&mut bytes, 0).is_ok()
             && crc32c::crc32c(&bytes[..16]) == u32_at(&bytes, 16);
         let is_ahead = is_valid && (u64_at(&bytes, 0), u64_at(&bytes, 8)) > end;
-        let mut opened = Self { file, path, is_ahead };
+        let mut synced_end = Self { file, path, is_ahead };
         if !is_ahead {
             // The log is durable up to `end`. This write allocates the block, so later ones work on a full disk.
-            opened.write(end)?;
+            synced_end.write(end)?;
         }
-        Ok(opened)
+        Ok(synced_end)
     }
 
     /// Records that the log is durable up to `end`.
     pub fn write(&mut self, end: SegmentOffset) -> Result<(), LogError> {
-        let mut bytes = [0; BYTES];
+        let mut bytes = [0; FILE_BYTES];
         bytes[..8].copy_from_slice(&end.0.to_le_bytes());
         bytes[8..16].copy_from_slice(&end.1.to_le_bytes());
         let checksum = crc32c::crc32c(&bytes[..16]);

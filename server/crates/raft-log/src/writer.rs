@@ -41,7 +41,7 @@ pub(crate) enum Step {
 enum IndexChange {
     Point(IndexPoint),
     Truncate { next: u64 },
-    Purge { first: u64, emptied: bool },
+    Purge { first: u64, empties_log: bool },
 }
 
 pub(crate) struct Writer {
@@ -330,12 +330,12 @@ impl Writer {
                 self.must_retire = true;
                 self.purged = Some(*up_to);
                 let first = up_to.index.0 + 1;
-                let emptied = self.next.is_none_or(|next| next <= first);
-                if emptied {
+                let empties_log = self.next.is_none_or(|next| next <= first);
+                if empties_log {
                     self.next = Some(first);
                     self.spacing.force();
                 }
-                self.index_changes.push(IndexChange::Purge { first, emptied });
+                self.index_changes.push(IndexChange::Purge { first, empties_log });
                 Ok(())
             }
             Request::Barrier => Ok(()),
@@ -435,7 +435,7 @@ impl Writer {
             match change {
                 IndexChange::Point(point) => inner.index.push(point),
                 IndexChange::Truncate { next } => inner.index.truncate(next),
-                IndexChange::Purge { emptied: true, .. } => inner.index.clear(),
+                IndexChange::Purge { empties_log: true, .. } => inner.index.clear(),
                 IndexChange::Purge { first, .. } => inner.index.purge(first),
             }
         }
@@ -543,12 +543,12 @@ impl Writer {
             return Ok(());
         }
         self.join_spare_thread(false);
-        let mut removed = Vec::new();
+        let mut unlinked_segments = Vec::new();
         let mut has_recycled = false;
         for segment in retired {
             // Do not recycle a file that a reader still holds.
-            let unused = Arc::strong_count(&segment) == 1;
-            let recycle = unused
+            let has_no_readers = Arc::strong_count(&segment) == 1;
+            let recycle = has_no_readers
                 && !self.spare_ready
                 && self.spare_thread.is_none()
                 && segment.bytes == self.shared.options.segment_bytes;
@@ -556,7 +556,7 @@ impl Writer {
             self.spare_ready |= recycle;
             has_recycled |= recycle;
             if !recycle {
-                removed.push(segment);
+                unlinked_segments.push(segment);
             }
         }
         if !self.background_threads {
@@ -568,7 +568,7 @@ impl Writer {
         let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
             // The receiver is gone if the log has been closed.
             let _ = sender.send(directory.sync());
-            removed.into_iter().for_each(free_gradually);
+            unlinked_segments.into_iter().for_each(free_gradually);
         });
         match remover {
             Ok(_) => {

@@ -16,7 +16,7 @@ use metastore_raft_log::{
     RaftLog, RealDisk, Term,
 };
 use rand::Rng;
-use support::{IDENTITY, Model, complete, log_directory, with_seeds};
+use support::{IDENTITY, Model, log_directory, submit_and_wait, with_seeds};
 
 fn options() -> LogOptions {
     LogOptions {
@@ -44,7 +44,7 @@ fn error_message(result: Result<RaftLog, LogError>) -> String {
     }
 }
 
-fn ignore() -> Completion {
+fn ignore_result() -> Completion {
     Box::new(|_| {})
 }
 
@@ -56,7 +56,7 @@ fn position(index: u64) -> LogPosition {
     entry(index, 0).position()
 }
 
-fn segment(sequence: u64) -> PathBuf {
+fn segment_path(sequence: u64) -> PathBuf {
     log_directory().join(format!("{sequence:016x}.log"))
 }
 
@@ -64,9 +64,9 @@ fn segment(sequence: u64) -> PathBuf {
 fn disk_with_log(entries: u64) -> (SimulatedDisk, Model) {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
-    log.save_vote(Bytes::from_static(b"vote"), ignore());
+    log.save_vote(Bytes::from_static(b"vote"), ignore_result());
     for index in 0..entries {
-        log.append(vec![entry(index, 50 + index as usize % 100)], ignore());
+        log.append(vec![entry(index, 50 + index as usize % 100)], ignore_result());
     }
     log.save_committed(position(entries - 1));
     let model = Model::from_log(&log);
@@ -92,13 +92,14 @@ fn record_offsets(content: &[u8]) -> Vec<usize> {
 #[test]
 fn a_flipped_bit_in_acknowledged_data_is_detected() {
     let (disk, model) = disk_with_log(400);
-    let segments =
-        (1..).take_while(|sequence| disk.content(&segment(*sequence)).is_some()).count() as u64;
+    let segments = (1..)
+        .take_while(|sequence| disk.content(&segment_path(*sequence)).is_some())
+        .count() as u64;
     assert!(segments >= 3, "the test needs several segments");
     drop(open(&disk).unwrap());
     with_seeds(300, |random| {
         let sequence = random.random_range(1..=segments);
-        let path = segment(sequence);
+        let path = segment_path(sequence);
         let content = disk.content(&path).unwrap();
         let offsets = record_offsets(&content);
         // Leave the final commit hint intact: recovery needs it to tell corruption from a torn write.
@@ -126,15 +127,15 @@ fn a_flipped_bit_in_acknowledged_data_is_detected() {
 #[test]
 fn damage_at_the_very_end_is_truncated_as_a_torn_write() {
     let (disk, model) = disk_with_log(10);
-    let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
+    let offsets = record_offsets(&disk.content(&segment_path(1)).unwrap());
     // Corrupt both the last entry and the commit hint after it, which would prove that the entry had been synced.
     for offset in &offsets[offsets.len() - 3..offsets.len() - 1] {
-        disk.flip_bit(&segment(1), *offset as u64, 0);
+        disk.flip_bit(&segment_path(1), *offset as u64, 0);
     }
     let log = open(&disk).unwrap();
     assert_eq!(log.state().last, Some(position(8)));
     assert_eq!(log.state().vote, model.vote);
-    assert_eq!(complete(|done| log.append(vec![entry(9, 5)], done)).ok(), Some(()));
+    assert_eq!(submit_and_wait(|done| log.append(vec![entry(9, 5)], done)).ok(), Some(()));
 }
 
 #[test]
@@ -146,10 +147,10 @@ fn records_left_by_a_torn_write_are_never_replayed() {
         let log =
             RaftLog::open_stepwise(Arc::new(disk.clone()), log_directory(), IDENTITY, options())
                 .unwrap();
-        log.append(vec![entry(0, 1000)], ignore());
+        log.append(vec![entry(0, 1000)], ignore_result());
         log.step();
         disk.lose_power_at_operation(2);
-        log.append((1..9).map(|index| entry(index, 1000)).collect(), ignore());
+        log.append((1..9).map(|index| entry(index, 1000)).collect(), ignore_result());
         log.step();
         assert!(!disk.has_power(), "power failed between write and sync");
         let mut sector = 0;
@@ -162,8 +163,8 @@ fn records_left_by_a_torn_write_are_never_replayed() {
         let mut model = Model::from_log(&log);
         assert!(model.entries.len() <= 3, "the torn write is truncated");
         let payload = vec![0xff; 1000].into();
-        let next = LogEntry { index: LogIndex(model.next()), term: Term(2), payload };
-        complete(|done| log.append(vec![next.clone()], done)).unwrap();
+        let next = LogEntry { index: LogIndex(model.next_index()), term: Term(2), payload };
+        submit_and_wait(|done| log.append(vec![next.clone()], done)).unwrap();
         model.last = Some(next.position());
         model.entries.insert(next.index.0, next);
         drop(log);
@@ -175,8 +176,8 @@ fn records_left_by_a_torn_write_are_never_replayed() {
 fn damage_while_running_is_an_error_not_a_short_read() {
     let (disk, _) = disk_with_log(10);
     let log = open(&disk).unwrap();
-    let offsets = record_offsets(&disk.content(&segment(1)).unwrap());
-    disk.flip_bit(&segment(1), offsets[5] as u64 + 40, 3);
+    let offsets = record_offsets(&disk.content(&segment_path(1)).unwrap());
+    disk.flip_bit(&segment_path(1), offsets[5] as u64 + 40, 3);
     assert!(matches!(
         log.read(LogIndex(0), LogIndex(10), usize::MAX),
         Err(LogError::Corrupt { .. })
@@ -189,9 +190,9 @@ fn a_missing_segment_is_detected() {
     for missing in [1, 2] {
         let copy = SimulatedDisk::new();
         for sequence in 1.. {
-            match disk.content(&segment(sequence)) {
+            match disk.content(&segment_path(sequence)) {
                 Some(_) if sequence == missing => {}
-                Some(content) => copy.write_file(&segment(sequence), content),
+                Some(content) => copy.write_file(&segment_path(sequence), content),
                 None => break,
             }
         }
@@ -205,9 +206,9 @@ fn a_truncated_file_is_detected() {
     let (disk, _) = disk_with_log(10);
     for length in [0, 100, 128, 1000, LogOptions::SEGMENT_BYTES_MIN as usize - 1] {
         let copy = SimulatedDisk::new();
-        let mut content = disk.content(&segment(1)).unwrap();
+        let mut content = disk.content(&segment_path(1)).unwrap();
         content.truncate(length);
-        copy.write_file(&segment(1), content);
+        copy.write_file(&segment_path(1), content);
         let message = error_message(open(&copy));
         assert!(message.contains("truncated") || message.contains("shorter"), "{message}");
     }
@@ -217,14 +218,14 @@ fn a_truncated_file_is_detected() {
 fn a_renamed_segment_is_detected() {
     let (disk, _) = disk_with_log(10);
     let copy = SimulatedDisk::new();
-    copy.write_file(&segment(2), disk.content(&segment(1)).unwrap());
+    copy.write_file(&segment_path(2), disk.content(&segment_path(1)).unwrap());
     assert!(error_message(open(&copy)).contains("renamed"));
 }
 
 #[test]
 fn foreign_files_are_rejected() {
     let disk = SimulatedDisk::new();
-    disk.write_file(&segment(1), vec![b'x'; 20_000]);
+    disk.write_file(&segment_path(1), vec![b'x'; 20_000]);
     assert!(error_message(open(&disk)).contains("the header is damaged"));
 
     let disk = SimulatedDisk::new();
@@ -235,15 +236,15 @@ fn foreign_files_are_rejected() {
 #[test]
 fn a_newer_format_is_rejected() {
     let (disk, _) = disk_with_log(10);
-    let mut content = disk.content(&segment(1)).unwrap();
+    let mut content = disk.content(&segment_path(1)).unwrap();
     content[8] = 2;
-    disk.write_file(&segment(1), content.clone());
+    disk.write_file(&segment_path(1), content.clone());
     assert!(
         error_message(open(&disk)).contains("the header is damaged"),
         "a header in which only the version has changed must be reported as damaged"
     );
     content[124] ^= 1;
-    disk.write_file(&segment(1), content);
+    disk.write_file(&segment_path(1), content);
     assert!(error_message(open(&disk)).contains("format version 2"));
 }
 
@@ -267,7 +268,7 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     let mut failure = None;
     for index in 10..1000 {
         let entry = entry(index, 100);
-        match complete(|done| log.append(vec![entry.clone()], done)) {
+        match submit_and_wait(|done| log.append(vec![entry.clone()], done)) {
             Ok(()) => {
                 model.last = Some(entry.position());
                 model.entries.insert(index, entry);
@@ -283,14 +284,14 @@ fn a_full_disk_fails_the_log_and_loses_nothing() {
     assert!(failure.to_string().contains("the disk is full"), "{failure}");
     // The first error is permanent, for reads too.
     disk.set_capacity(None);
-    let later = complete(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
-    assert_eq!(later.kind(), io::ErrorKind::StorageFull);
+    let later_error = submit_and_wait(|done| log.save_vote(Bytes::new(), done)).unwrap_err();
+    assert_eq!(later_error.kind(), io::ErrorKind::StorageFull);
     assert!(matches!(log.read(LogIndex(0), LogIndex(1), 1), Err(LogError::Failed { .. })));
     drop(log);
     let log = open(&disk).unwrap();
     assert_eq!(Model::from_log(&log), model);
     let next = entry(log.state().last.unwrap().index.0 + 1, 10);
-    complete(|done| log.append(vec![next], done)).unwrap();
+    submit_and_wait(|done| log.append(vec![next], done)).unwrap();
 }
 
 #[test]
@@ -298,11 +299,11 @@ fn a_failed_sync_fails_the_log_permanently() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     disk.set_sync_error(true);
-    complete(|done| log.append(vec![entry(0, 10)], done)).unwrap_err();
+    submit_and_wait(|done| log.append(vec![entry(0, 10)], done)).unwrap_err();
     disk.set_sync_error(false);
     let operations = disk.operations();
-    complete(|done| log.append(vec![entry(1, 10)], done)).unwrap_err();
-    complete(|done| log.truncate_after(None, done)).unwrap_err();
+    submit_and_wait(|done| log.append(vec![entry(1, 10)], done)).unwrap_err();
+    submit_and_wait(|done| log.truncate_after(None, done)).unwrap_err();
     assert_eq!(disk.operations(), operations, "no I/O after the failure");
 }
 
@@ -323,7 +324,7 @@ fn without_syncs_a_power_failure_loses_acknowledged_entries() {
             .unwrap()
     };
     let log = open();
-    complete(|done| log.append(vec![entry(0, 10)], done)).unwrap();
+    submit_and_wait(|done| log.append(vec![entry(0, 10)], done)).unwrap();
     disk.restart_machine(&mut |_| 0);
     drop(log);
     assert_eq!(open().state().last, None);
@@ -334,8 +335,10 @@ fn an_entry_larger_than_a_segment_survives_reopening() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     for index in 0..5 {
-        complete(|done| log.append(vec![entry(index, 100_000 * (index as usize % 2))], done))
-            .unwrap();
+        submit_and_wait(|done| {
+            log.append(vec![entry(index, 100_000 * (index as usize % 2))], done)
+        })
+        .unwrap();
     }
     let model = Model::from_log(&log);
     drop(log);
@@ -348,20 +351,20 @@ fn invalid_requests_are_rejected_and_change_nothing() {
     let log = open(&disk).unwrap();
     let assert_invalid = |request: &dyn Fn(Completion)| {
         let before = log.state();
-        let error = complete(request).unwrap_err();
+        let error = submit_and_wait(request).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidInput);
         assert_eq!(log.state(), before);
     };
     assert_invalid(&|done| log.append(vec![entry(2, 1)], done));
-    complete(|done| log.append(vec![entry(1, 1), entry(2, 1)], done)).unwrap();
+    submit_and_wait(|done| log.append(vec![entry(1, 1), entry(2, 1)], done)).unwrap();
     assert_invalid(&|done| log.append(vec![entry(2, 1)], done));
     assert_invalid(&|done| log.append(vec![entry(3, 1), entry(5, 1)], done));
     assert_invalid(&|done| log.save_vote(vec![0; 5000].into(), done));
-    complete(|done| log.purge(position(2), done)).unwrap();
+    submit_and_wait(|done| log.purge(position(2), done)).unwrap();
     assert_invalid(&|done| log.truncate_after(Some(position(1)), done));
     assert_invalid(&|done| log.truncate_after(None, done));
     // The log is still usable after the rejected requests.
-    complete(|done| log.append(vec![entry(3, 1)], done)).unwrap();
+    submit_and_wait(|done| log.append(vec![entry(3, 1)], done)).unwrap();
 }
 
 #[test]
@@ -369,12 +372,13 @@ fn a_completion_callback_may_append_to_the_log() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     let (sender, receiver) = mpsc::channel();
-    let inner = log.clone();
+    let callback_log = log.clone();
     log.append(
         vec![entry(0, 1)],
         Box::new(move |result| {
             result.unwrap();
-            inner.append(vec![entry(1, 1)], Box::new(move |result| sender.send(result).unwrap()));
+            callback_log
+                .append(vec![entry(1, 1)], Box::new(move |result| sender.send(result).unwrap()));
         }),
     );
     receiver.recv_timeout(Duration::from_secs(60)).unwrap().unwrap();
@@ -407,7 +411,7 @@ fn group_commit_uses_one_sync() {
     };
     let log = RaftLog::open_stepwise(Arc::new(disk), log_directory(), IDENTITY, options).unwrap();
     for index in 0..100 {
-        log.append(vec![entry(index, 100)], ignore());
+        log.append(vec![entry(index, 100)], ignore_result());
     }
     assert!(log.step());
     assert!(!log.step());
@@ -442,12 +446,12 @@ fn purged_segments_are_removed_and_recycled() {
     let disk = SimulatedDisk::new();
     let log = open(&disk).unwrap();
     for index in 0..2000 {
-        log.append(vec![entry(index, 100)], ignore());
+        log.append(vec![entry(index, 100)], ignore_result());
         if index % 50 == 49 {
-            log.purge(position(index - 20), ignore());
+            log.purge(position(index - 20), ignore_result());
         }
     }
-    let segments = (1..1000).filter(|sequence| disk.content(&segment(*sequence)).is_some());
+    let segments = (1..1000).filter(|sequence| disk.content(&segment_path(*sequence)).is_some());
     assert!(segments.count() <= 2, "old segments are gone");
     let model = Model::from_log(&log);
     drop(log);
@@ -479,7 +483,7 @@ fn a_second_process_is_rejected() {
     // Closing releases the lock even while handles remain.
     log.close();
     let second = open(&path).unwrap();
-    assert!(complete(|done| log.append(vec![entry(0, 1)], done)).is_err());
+    assert!(submit_and_wait(|done| log.append(vec![entry(0, 1)], done)).is_err());
     drop(second);
     open(&path).unwrap();
 }
@@ -490,7 +494,7 @@ fn a_panic_in_a_completion_fails_the_log() {
     let log = RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options()).unwrap();
     log.append(vec![entry(0, 1)], Box::new(|_| panic!("injected panic")));
     // The request must complete, with an error.
-    let result = complete(|done| log.append(vec![entry(1, 1)], done));
+    let result = submit_and_wait(|done| log.append(vec![entry(1, 1)], done));
     assert!(result.is_err(), "a request after the panic succeeded");
 }
 
@@ -498,11 +502,11 @@ fn a_panic_in_a_completion_fails_the_log() {
 #[test]
 fn arbitrary_damage_never_yields_wrong_data() {
     const ENTRIES: u64 = 120;
-    let rejected = AtomicUsize::new(0);
+    let failed_opens = AtomicUsize::new(0);
     with_seeds(60, |random| {
         let (disk, _) = disk_with_log(ENTRIES);
         let segments: Vec<_> =
-            (1..).map(segment).take_while(|path| disk.content(path).is_some()).collect();
+            (1..).map(segment_path).take_while(|path| disk.content(path).is_some()).collect();
         for _ in 0..random.random_range(1..12) {
             let path = &segments[random.random_range(0..segments.len())];
             let length = disk.content(path).unwrap().len() as u64;
@@ -515,7 +519,7 @@ fn arbitrary_damage_never_yields_wrong_data() {
         match open(&disk) {
             Err(error) => {
                 assert!(!error.to_string().is_empty());
-                rejected.fetch_add(1, Ordering::Relaxed);
+                failed_opens.fetch_add(1, Ordering::Relaxed);
             }
             Ok(log) => {
                 let Ok(entries) = log.read(LogIndex(0), LogIndex(ENTRIES), usize::MAX) else {
@@ -528,5 +532,5 @@ fn arbitrary_damage_never_yields_wrong_data() {
             }
         }
     });
-    assert!(rejected.load(Ordering::Relaxed) > 0, "no corruption was detected");
+    assert!(failed_opens.load(Ordering::Relaxed) > 0, "no corruption was detected");
 }

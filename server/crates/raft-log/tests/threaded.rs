@@ -14,7 +14,7 @@ use metastore_raft_log::{
     RealDisk, Term,
 };
 use rand::Rng;
-use support::{Driver, IDENTITY, Model, complete, small_options, with_seeds};
+use support::{Driver, IDENTITY, Model, small_options, submit_and_wait, with_seeds};
 
 fn completion_channel() -> (Completion, mpsc::Receiver<std::io::Result<()>>) {
     let (sender, receiver) = mpsc::channel();
@@ -49,9 +49,9 @@ fn writes_survive_reopening() {
             receiver.recv().unwrap().unwrap();
         }
     }
-    complete(|done| log.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
-    complete(|done| log.purge(position(499), done)).unwrap();
-    complete(|done| log.truncate_after(Some(position(949)), done)).unwrap();
+    submit_and_wait(|done| log.save_vote(Bytes::from_static(b"vote"), done)).unwrap();
+    submit_and_wait(|done| log.purge(position(499), done)).unwrap();
+    submit_and_wait(|done| log.truncate_after(Some(position(949)), done)).unwrap();
     let state = log.state();
     log.close();
     let log = open();
@@ -73,7 +73,7 @@ fn the_log_equals_the_model() {
                 RaftLog::open(Arc::new(RealDisk), directory.path(), IDENTITY, options).unwrap();
             driver.check_recovered(&log);
             for _ in 0..random.random_range(1..200) {
-                driver.request(&log, random);
+                driver.send_random_request(&log, random);
                 driver.model.check_read(&log, random);
                 assert_eq!(log.state().last, driver.model.last);
                 assert_eq!(log.state().purged, driver.model.purged);
@@ -131,14 +131,14 @@ fn readers_run_concurrently_with_the_writer() {
 /// The real disk, except that segment removals block until `open_gate` is called.
 #[derive(Default)]
 struct SlowRemovals {
-    open: Mutex<bool>,
-    opened: Condvar,
+    is_gate_open: Mutex<bool>,
+    gate_opened: Condvar,
 }
 
 impl SlowRemovals {
     fn open_gate(&self) {
-        *self.open.lock().unwrap() = true;
-        self.opened.notify_all();
+        *self.is_gate_open.lock().unwrap() = true;
+        self.gate_opened.notify_all();
     }
 }
 
@@ -163,8 +163,8 @@ impl Disk for SlowRemovals {
     }
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         if std::thread::current().name() == Some("raft-log-remove") {
-            let guard = self.open.lock().unwrap();
-            drop(self.opened.wait_while(guard, |open| !*open).unwrap());
+            let guard = self.is_gate_open.lock().unwrap();
+            drop(self.gate_opened.wait_while(guard, |open| !*open).unwrap());
         }
         RealDisk.sync_directory(path)
     }
@@ -181,19 +181,19 @@ fn writes_do_not_wait_for_segment_removal() {
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
     let open = || RaftLog::open(disk.clone(), directory.path(), IDENTITY, options.clone()).unwrap();
     let log = open();
-    complete(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
+    submit_and_wait(|done| log.append((0..1000).map(entry).collect(), done)).unwrap();
     // Each purge frees whole segments.
     for index in [400, 800] {
-        complete(|done| log.purge(position(index), done)).unwrap();
+        submit_and_wait(|done| log.purge(position(index), done)).unwrap();
     }
     let (completion, receiver) = completion_channel();
     log.append(vec![entry(1000)], completion);
-    let written = receiver.recv_timeout(Duration::from_secs(60));
+    let append_result = receiver.recv_timeout(Duration::from_secs(60));
     disk.open_gate();
-    written.expect("the append does not wait for the removal").unwrap();
+    append_result.expect("the append does not wait for the removal").unwrap();
     // Write enough to start new segments, so that the writer finishes the first removal and runs the deferred one.
     for index in 1001..2000 {
-        complete(|done| log.append(vec![entry(index)], done)).unwrap();
+        submit_and_wait(|done| log.append(vec![entry(index)], done)).unwrap();
     }
     log.close();
     let segments = RealDisk.list(directory.path()).unwrap();

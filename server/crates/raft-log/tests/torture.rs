@@ -56,7 +56,7 @@ fn acknowledged_changes_survive_power_failures() {
             // A failure scheduled during recovery may still be pending.
             disk.lose_power_at_operation(random.random_range(1..200));
             for _ in 0..random.random_range(1..150) {
-                driver.request(&log, random);
+                driver.send_random_request(&log, random);
                 if disk.has_power() && random.random() {
                     driver.model.check_read(&log, random);
                 }
@@ -92,7 +92,7 @@ fn a_power_failure_at_any_operation_loses_no_acknowledged_change() {
                 return driver;
             };
             for _ in 0..60 {
-                driver.request(&log, &mut workload_rng);
+                driver.send_random_request(&log, &mut workload_rng);
                 if stepwise && workload_rng.random_range(0..3) == 0 {
                     log.step();
                 }
@@ -133,7 +133,7 @@ fn state_recovered_after_a_failed_sync_is_durable() {
         let mut driver = Driver::new(Model::default());
         let log = open(&disk, &options, true).unwrap();
         for _ in 0..random.random_range(0..30) {
-            driver.request(&log, random);
+            driver.send_random_request(&log, random);
             if random.random() {
                 log.step();
             }
@@ -141,7 +141,7 @@ fn state_recovered_after_a_failed_sync_is_durable() {
         log.step();
         disk.set_sync_error(true);
         for _ in 0..random.random_range(1..10) {
-            driver.request(&log, random);
+            driver.send_random_request(&log, random);
         }
         log.step();
         drop(log);

@@ -21,9 +21,9 @@ pub(crate) fn etcd_header_bytes(command: &Command) -> usize {
     let member = command.origin_member & u64::from(u16::MAX);
     let id = member << ID_COUNTER_BITS | 1 << (ID_COUNTER_BITS - 1);
     let mut bytes = key_len(ID_FIELD) + encoded_len_varint(id);
-    let username = command.username.len();
-    if username > 0 {
-        bytes += key_len(USERNAME_FIELD) + encoded_len_varint(username as u64) + username;
+    let name_bytes = command.username.len();
+    if name_bytes > 0 {
+        bytes += key_len(USERNAME_FIELD) + encoded_len_varint(name_bytes as u64) + name_bytes;
     }
     if command.auth_revision > 0 {
         bytes += key_len(AUTH_REVISION_FIELD) + encoded_len_varint(command.auth_revision);

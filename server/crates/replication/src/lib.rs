@@ -234,13 +234,17 @@ impl Replication {
         self.read_index_timer.timeouts()
     }
 
-    /// How many of `members` have been connected for `at_least`. The local member always counts as connected.
-    pub fn count_connected_for(&self, at_least: Duration, members: &BTreeSet<MemberId>) -> usize {
+    /// How many of `members` have been connected for `min_duration`. The local member always counts as connected.
+    pub fn count_connected_for(
+        &self,
+        min_duration: Duration,
+        members: &BTreeSet<MemberId>,
+    ) -> usize {
         members
             .iter()
             .filter(|id| {
                 **id == self.member_id
-                    || self.peer_health.active_for(**id).is_some_and(|age| age >= at_least)
+                    || self.peer_health.active_for(**id).is_some_and(|age| age >= min_duration)
             })
             .count()
     }
@@ -272,8 +276,8 @@ impl Replication {
     /// Chooses a timeout error like etcd's `parseProposeCtxErr`.
     fn timeout_error(&self, started: Instant) -> EtcdError {
         if let Some(elected_at) = *self.last_elected.lock() {
-            let leader_lost = elected_at.checked_sub(2 * self.options.election_timeout);
-            if leader_lost.is_some_and(|lost| started > lost) && started < elected_at {
+            let leader_lost_at = elected_at.checked_sub(2 * self.options.election_timeout);
+            if leader_lost_at.is_some_and(|lost_at| started > lost_at) && started < elected_at {
                 return EtcdError::TimeoutDueToLeaderFail;
             }
         }

@@ -214,8 +214,8 @@ impl PeerResponse {
             Some(Outcome::Value(value)) => Ok(T::decode(value).map_err(malformed)?),
             Some(Outcome::NotLeader(_)) | None => Err(LeaderCallError::NotLeader),
             Some(Outcome::Error(text)) => {
-                let known = EtcdError::from_text(&text);
-                Err(known.map_or_else(|| RequestError::Unknown(text).into(), Into::into))
+                let etcd_error = EtcdError::from_text(&text);
+                Err(etcd_error.map_or_else(|| RequestError::Unknown(text).into(), Into::into))
             }
         }
     }
@@ -237,11 +237,11 @@ mod tests {
         }
         let rejected = round_trip(Err(LeaderCallError::NotLeader));
         assert!(matches!(rejected, Err(LeaderCallError::NotLeader)));
-        for known in EtcdError::ALL {
-            let failed = round_trip(Err((*known).into()));
+        for etcd_error in EtcdError::ALL {
+            let failed = round_trip(Err((*etcd_error).into()));
             assert!(
-                matches!(failed, Err(LeaderCallError::Failed(RequestError::Etcd(error))) if error == *known),
-                "{known:?} became {failed:?}"
+                matches!(failed, Err(LeaderCallError::Failed(RequestError::Etcd(error))) if error == *etcd_error),
+                "{etcd_error:?} became {failed:?}"
             );
         }
         let failed = round_trip(Err(RequestError::Unknown("the disk is gone".to_owned()).into()));

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 /// Pending requests by ID. `T` is the result of applying a command.
 pub struct PendingRequests<T> {
-    waiting: Mutex<HashMap<u64, Sender<T>>>,
+    senders: Mutex<HashMap<u64, Sender<T>>>,
     next_id: AtomicU64,
 }
 
@@ -27,25 +27,25 @@ impl<T> PendingRequests<T> {
     /// Creates an empty table with IDs starting at `seed`. Use a different seed for each run, so that entries proposed
     /// before a restart are not mistaken for current requests.
     pub fn new(seed: u64) -> Self {
-        Self { waiting: Mutex::default(), next_id: AtomicU64::new(seed) }
+        Self { senders: Mutex::default(), next_id: AtomicU64::new(seed) }
     }
 
     /// Registers a request under a new ID.
     pub fn register(&self) -> PendingRequest<'_, T> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = completion::channel();
-        self.waiting.lock().insert(id, sender);
+        self.senders.lock().insert(id, sender);
         PendingRequest { table: self, id, receiver, is_completed: false }
     }
 
     /// Whether the request with this ID is still pending.
     pub fn contains(&self, id: u64) -> bool {
-        self.waiting.lock().contains_key(&id)
+        self.senders.lock().contains_key(&id)
     }
 
     /// Completes the request with this ID, if it is still pending.
     pub fn complete(&self, id: u64, response: T) {
-        let sender = self.waiting.lock().remove(&id);
+        let sender = self.senders.lock().remove(&id);
         if let Some(sender) = sender {
             sender.send(response);
         }
@@ -69,7 +69,7 @@ impl<T> PendingRequest<'_, T> {
 impl<T> Drop for PendingRequest<'_, T> {
     fn drop(&mut self) {
         if !self.is_completed {
-            self.table.waiting.lock().remove(&self.id);
+            self.table.senders.lock().remove(&self.id);
         }
     }
 }

@@ -138,8 +138,10 @@ impl Replication {
                         Forwarded::Applied(result) => return result.ok_or(EtcdError::Stopped),
                         Forwarded::Accepted => true,
                         Forwarded::Rejected => false,
-                        Forwarded::OutcomeUnknown(sent) => {
-                            match Box::pin(self.wait_applied_or_dropped(sent, &mut pending)).await {
+                        Forwarded::OutcomeUnknown(sent_term) => {
+                            match Box::pin(self.wait_applied_or_dropped(sent_term, &mut pending))
+                                .await
+                            {
                                 Some(result) => return result.ok_or(EtcdError::Stopped),
                                 None => false,
                             }
@@ -171,11 +173,11 @@ impl Replication {
     /// command was dropped, because the snapshot may include the command.
     async fn wait_applied_or_dropped<T>(
         &self,
-        sent: AppliedTerm,
+        sent_term: AppliedTerm,
         pending: &mut PendingRequest<'_, T>,
     ) -> Option<Option<T>> {
         let dropped = async {
-            while !self.consensus.applied_term().is_after(sent) {
+            while !self.consensus.applied_term().is_after(sent_term) {
                 tokio::time::sleep(TERM_POLL_INTERVAL).await;
             }
         };
@@ -194,11 +196,11 @@ impl Replication {
         command: &Bytes,
         pending: &mut PendingRequest<'_, T>,
     ) -> Forwarded<T> {
-        let sent = self.consensus.applied_term().with_term(self.term());
+        let sent_term = self.consensus.applied_term().with_term(self.term());
         let call = self.consensus.call_peer(
             leader,
             PeerCall::Propose as u32,
-            encode_proposal(sent.term, command),
+            encode_proposal(sent_term.term, command),
             self.request_timeout(),
         );
         tokio::select! {
@@ -207,7 +209,7 @@ impl Replication {
             outcome = call => match ProposeResponse::decode(outcome) {
                 ProposeResponse::Accepted => Forwarded::Accepted,
                 ProposeResponse::Rejected => Forwarded::Rejected,
-                ProposeResponse::Unknown => Forwarded::OutcomeUnknown(sent),
+                ProposeResponse::Unknown => Forwarded::OutcomeUnknown(sent_term),
             },
         }
     }

@@ -77,8 +77,8 @@ impl RevisionRecord {
     ///
     /// # Errors
     /// [`RecordError`] if the record is corrupt.
-    pub fn decode(stored: Bytes) -> Result<Self, RecordError> {
-        let mut rest = stored;
+    pub fn decode(encoded: Bytes) -> Result<Self, RecordError> {
+        let mut rest = encoded;
         let error = RecordError { what: "revision record", bytes: rest.len() };
         if !rest.has_remaining() || rest.get_u8() != FORMAT {
             return Err(error);
@@ -133,11 +133,11 @@ impl LatestRow {
     /// # Errors
     /// [`RecordError`] if the row is corrupt.
     pub fn decode_with(
-        stored: &[u8],
+        encoded: &[u8],
         copy: impl FnOnce(&[u8]) -> Option<Bytes>,
     ) -> Result<Self, RecordError> {
-        let error = || RecordError { what: "latest row", bytes: stored.len() };
-        let mut rest = stored;
+        let error = || RecordError { what: "latest row", bytes: encoded.len() };
+        let mut rest = encoded;
         if rest.len() < 2 || rest.get_u8() != FORMAT {
             return Err(error());
         }
@@ -165,16 +165,16 @@ impl LatestRow {
     ///
     /// # Errors
     /// [`RecordError`] if the row is corrupt.
-    pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
-        Self::decode_with(stored, |bytes| Some(Bytes::copy_from_slice(bytes)))
+    pub fn decode(encoded: &[u8]) -> Result<Self, RecordError> {
+        Self::decode_with(encoded, |bytes| Some(Bytes::copy_from_slice(bytes)))
     }
 
     /// Decodes a row without its key-value pair.
     ///
     /// # Errors
     /// [`RecordError`] if the row is corrupt.
-    pub fn decode_metadata(stored: &[u8]) -> Result<Self, RecordError> {
-        Self::decode_with(stored, |_| None)
+    pub fn decode_metadata(encoded: &[u8]) -> Result<Self, RecordError> {
+        Self::decode_with(encoded, |_| None)
     }
 }
 

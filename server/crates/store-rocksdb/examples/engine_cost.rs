@@ -40,7 +40,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let directory = tempfile::tempdir_in(parent)?;
     let path = directory.path().join("db");
     let mut bench =
-        Bench { engine: RocksDbEngine::open(&path, &options)?, keys, revision: 0, random: 42 };
+        Bench { engine: RocksDbEngine::open(&path, &options)?, keys, revision: 0, rng_state: 42 };
     println!("{keys} keys of {VALUE_BYTES} bytes, {options:?}");
     bench.print_memory("empty")?;
     bench.load()?;
@@ -55,8 +55,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     bench.reads("overwritten")?;
     bench.read_modify_writes()?;
     bench.print_memory("read and overwritten")?;
-    let copy = directory.path().join("copy");
-    measure("checkpoint", 1, || bench.engine.checkpoint(&copy, Table::Meta, b"").map(drop))?;
+    let checkpoint = directory.path().join("copy");
+    measure("checkpoint", 1, || bench.engine.checkpoint(&checkpoint, Table::Meta, b"").map(drop))?;
     bench.reopen(&path, &options)?;
     bench.print_memory("reopened")?;
     Ok(())
@@ -66,7 +66,7 @@ struct Bench {
     engine: RocksDbEngine,
     keys: u64,
     revision: i64,
-    random: u64,
+    rng_state: u64,
 }
 
 impl Bench {
@@ -217,8 +217,8 @@ impl Bench {
 
     /// SplitMix64, shifted so that the result is a non-negative `i64`.
     fn next_random(&mut self) -> u64 {
-        self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut number = self.random;
+        self.rng_state = self.rng_state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mut number = self.rng_state;
         number = (number ^ (number >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         number = (number ^ (number >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
         (number ^ (number >> 31)) >> 1
@@ -239,15 +239,15 @@ impl Bench {
     }
 
     fn print_memory(&self, state: &str) -> Result<(), EngineError> {
-        let used = self.engine.memory_usage()?;
+        let usage = self.engine.memory_usage()?;
         println!(
             "-- {state}: resident {} MiB (peak {}), memtables {} MiB, cache {} MiB, readers {} KiB, \
              database {} MiB",
             status_kib("VmRSS:") / 1024,
             status_kib("VmHWM:") / 1024,
-            used.memtables / MIB as u64,
-            used.cache / MIB as u64,
-            used.table_readers / 1024,
+            usage.memtables / MIB as u64,
+            usage.cache / MIB as u64,
+            usage.table_readers / 1024,
             self.engine.size()?.physical_bytes / MIB as u64,
         );
         Ok(())
@@ -263,13 +263,13 @@ fn measure(
     operations: u64,
     run: impl FnOnce() -> Result<(), EngineError>,
 ) -> Result<(), EngineError> {
-    let (begin, cpu) = (Instant::now(), cpu_microseconds());
+    let (started, cpu_before) = (Instant::now(), cpu_microseconds());
     run()?;
     let count = operations as f64;
     println!(
         "{name:42} {:>12.2} us, CPU {:>12.2} us",
-        begin.elapsed().as_micros() as f64 / count,
-        (cpu_microseconds() - cpu) / count,
+        started.elapsed().as_micros() as f64 / count,
+        (cpu_microseconds() - cpu_before) / count,
     );
     Ok(())
 }

@@ -45,9 +45,9 @@ const RECORD_OVERHEAD_BYTES: usize = 160;
 const BATCH_OVERHEAD_BYTES: usize = 256;
 
 /// The first byte of a stored history record for a put.
-const LIVE: u8 = 0;
+const PUT_TAG: u8 = 0;
 /// The first byte of a stored history record for a tombstone.
-const TOMBSTONE: u8 = 1;
+const TOMBSTONE_TAG: u8 = 1;
 
 /// The store's tables in one RocksDB database.
 ///
@@ -231,12 +231,12 @@ impl RocksDbEngine {
     ) -> Result<bool, EngineError> {
         // Exports and scans of the history read each block only once, so they do not fill the block cache.
         let fill_cache = !matches!(mode, ScanMode::Snapshot(_)) && family != REVISIONS;
-        let mut is_first = true;
+        let mut is_first_segment = true;
         while upper.as_ref().is_none_or(|upper| lower < *upper) {
             let bounds = (&lower[..], upper.as_deref());
             let mut options = ReadOptions::default();
-            options.fill_cache(fill_cache && is_first);
-            if !is_first && family == REVISIONS {
+            options.fill_cache(fill_cache && is_first_segment);
+            if !is_first_segment && family == REVISIONS {
                 options.set_readahead_size(READ_AHEAD_BYTES);
             }
             let end = self.scan_segment(mode, options, family, bounds, direction, visit)?;
@@ -249,7 +249,7 @@ impl RocksDbEngine {
                 }
                 (SegmentEnd::RowLimitReached(last), Direction::Backward) => upper = Some(last),
             }
-            is_first = false;
+            is_first_segment = false;
         }
         Ok(true)
     }
@@ -282,7 +282,7 @@ impl RocksDbEngine {
             Direction::Forward => iterator.seek_to_first(),
             Direction::Backward => iterator.seek_to_last(),
         }
-        let mut visited = 0;
+        let mut visited_rows = 0;
         let end = loop {
             let Some((key, value)) = iterator.item() else {
                 // An invalid iterator has either reached the end or failed.
@@ -296,17 +296,17 @@ impl RocksDbEngine {
                     (Err(error), _) => return Err(self.map_error("scanning")(error)),
                 }
             };
-            visited += 1;
+            visited_rows += 1;
             if visit(key, value)?.is_break() {
                 break SegmentEnd::Done;
             }
-            if visited == SCAN_SEGMENT_ROWS {
+            if visited_rows == SCAN_SEGMENT_ROWS {
                 break SegmentEnd::RowLimitReached(key.to_vec());
             }
             // RocksDB applies `max_skippable_internal_keys` to each iterator step, so check the total here.
             if let ScanMode::SkipLimited(skipped_max) = mode
-                && visited.is_multiple_of(SKIPPED_CHECK_ROWS)
-                && skipped() > skipped_max + visited as u64
+                && visited_rows.is_multiple_of(SKIPPED_CHECK_ROWS)
+                && skipped() > skipped_max + visited_rows as u64
             {
                 break SegmentEnd::SkipLimitReached;
             }
@@ -323,7 +323,7 @@ impl RocksDbEngine {
                 (Some(last), Direction::Forward) => (lower, Some(last)),
                 (Some(last), Direction::Backward) => (last, upper),
             };
-            self.reclaimer.record_scan(family, scanned_range, visited as u64, skipped());
+            self.reclaimer.record_scan(family, scanned_range, visited_rows as u64, skipped());
         }
         Ok(end)
     }
@@ -381,9 +381,9 @@ impl RocksDbEngine {
         // The last level has one version of each row, so there are at most as many overwritten rows as there are
         // entries in the upper levels.
         let files = self.db.live_files().map_err(self.map_error("listing files"))?;
-        let upper =
+        let upper_level_files =
             files.iter().filter(|file| file.column_family_name == name && file.level < LAST_LEVEL);
-        if upper.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
+        if upper_level_files.map(|file| file.num_entries).sum::<u64>() <= entries / 20 {
             return Ok(false);
         }
         let mut rows = 0;
@@ -406,7 +406,7 @@ impl RocksDbEngine {
         let mut value = Vec::new();
         for (revision, tombstone, record) in put_revisions {
             value.clear();
-            value.push(if tombstone { TOMBSTONE } else { LIVE });
+            value.push(if tombstone { TOMBSTONE_TAG } else { PUT_TAG });
             record.encode_to(&mut value);
             raw_batch.put_cf(family, revision.to_key(false).as_bytes(), &value);
         }
@@ -549,20 +549,20 @@ impl Engine for RocksDbEngine {
         if batch.is_empty() {
             return Ok(());
         }
-        let deleted = batch.latest.iter().filter(|(_, row)| row.is_none());
-        let deleted = SlowRange::from_deletions(LATEST, deleted.map(|(key, _)| &key[..]));
-        let detached =
+        let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
+        let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
+        let deleted_lease_keys =
             batch.rows.iter().filter(|(table, _, row)| *table == Table::LeaseKeys && row.is_none());
-        let detached = SlowRange::from_deletions(
+        let deleted_lease_keys = SlowRange::from_deletions(
             Table::LeaseKeys.name(),
-            detached.map(|(_, key, _)| &key[..]),
+            deleted_lease_keys.map(|(_, key, _)| &key[..]),
         );
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
         self.reclaimer.admit_write(bytes)?;
         self.db.write_opt(batch, &self.write_options).map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-        for range in deleted.into_iter().chain(detached) {
+        for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
             self.reclaimer.record_deletions(range, Instant::now());
         }
         Ok(())
@@ -731,8 +731,8 @@ fn decode_latest(stored: &[u8], parts: RowParts) -> Result<LatestRow, RecordErro
 
 fn decode_revision(stored: &[u8]) -> Result<(bool, RevisionRecord), RecordError> {
     let (tombstone, record) = match stored.split_first() {
-        Some((&LIVE, record)) => (false, record),
-        Some((&TOMBSTONE, record)) => (true, record),
+        Some((&PUT_TAG, record)) => (false, record),
+        Some((&TOMBSTONE_TAG, record)) => (true, record),
         _ => {
             return Err(RecordError { what: "revision record", bytes: stored.len() });
         }

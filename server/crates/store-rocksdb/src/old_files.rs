@@ -30,12 +30,12 @@ impl PinnedSstFiles {
     pub(crate) fn pin(directory: &Path) -> io::Result<Self> {
         let old_files = Self(directory.join(LINKS_DIRECTORY));
         old_files.unlink_all()?;
-        let linked = old_files.link_sst_files(directory);
-        if linked.is_err() {
+        let link_result = old_files.link_sst_files(directory);
+        if link_result.is_err() {
             // Otherwise the links created so far would leak disk space.
             old_files.unlink_all()?;
         }
-        linked.map(|()| old_files)
+        link_result.map(|()| old_files)
     }
 
     fn link_sst_files(&self, directory: &Path) -> io::Result<()> {
@@ -91,8 +91,8 @@ pub fn remove_directory_slowly(directory: &Path) -> io::Result<()> {
             continue;
         }
         let metadata = entry.metadata()?;
-        let large = metadata.is_file() && metadata.len() > STEP_BYTES;
-        let file = large.then(|| OpenOptions::new().write(true).open(&path)).transpose()?;
+        let is_large = metadata.is_file() && metadata.len() > STEP_BYTES;
+        let file = is_large.then(|| OpenOptions::new().write(true).open(&path)).transpose()?;
         // Unlink first, so that the file cannot be opened or linked while it is being truncated.
         fs::remove_file(&path)?;
         if let Some(file) = file

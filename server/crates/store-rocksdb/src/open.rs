@@ -107,7 +107,7 @@ fn has_database(directory: &Path) -> Result<bool, EngineError> {
     }
     let is_database_file = |name: &String| {
         name == LOST_AND_FOUND
-            || FILES_BEFORE_CURRENT.iter().any(|known| name.starts_with(known))
+            || FILES_BEFORE_CURRENT.iter().any(|prefix| name.starts_with(prefix))
             || name.ends_with(".dbtmp")
     };
     names.retain(|name| !is_database_file(name));

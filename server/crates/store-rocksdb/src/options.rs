@@ -22,7 +22,7 @@ const MEMORY_BYTES_MIN: usize = 4 * MEBIBYTE;
 /// The share of the memory that memtables may use. The block cache gets the rest.
 const MEMTABLE_SHARE_PERCENT: usize = 60;
 /// Larger memtables do not speed up writes, and make a restart replay more of the Raft log.
-const MEMTABLES_BYTES_MAX: usize = 48 * MEBIBYTE;
+const MEMTABLE_BUDGET_BYTES_MAX: usize = 48 * MEBIBYTE;
 /// One set of memtables (a generation) is flushed while the next set fills, so a single memtable may use at most half
 /// of the memtable budget.
 const MEMTABLE_GENERATIONS: usize = 2;
@@ -109,13 +109,13 @@ pub(crate) struct RocksDbSettings {
 impl RocksDbOptions {
     pub(crate) fn to_settings(&self) -> RocksDbSettings {
         let memory_bytes = self.memory_bytes.max(MEMORY_BYTES_MIN);
-        let memtables_bytes =
-            (memory_bytes / 100 * MEMTABLE_SHARE_PERCENT).min(MEMTABLES_BYTES_MAX);
+        let memtable_budget =
+            (memory_bytes / 100 * MEMTABLE_SHARE_PERCENT).min(MEMTABLE_BUDGET_BYTES_MAX);
         // An entry charge of 0 means automatic. Memtables are charged to the cache, so entry sizes vary widely.
         let cache = Cache::new_hyper_clock_cache(memory_bytes, 0);
         // No write stall here: `max_write_buffer_number` already stops a writer that outruns the flushes.
         let write_buffers = WriteBufferManager::new_write_buffer_manager_with_cache(
-            memtables_bytes,
+            memtable_budget,
             false,
             cache.clone(),
         );
@@ -151,8 +151,8 @@ impl RocksDbOptions {
         RocksDbSettings {
             database,
             cache,
-            slack_bytes: memtables_bytes as u64,
-            memtable_bytes: memtables_bytes / MEMTABLE_GENERATIONS,
+            slack_bytes: memtable_budget as u64,
+            memtable_bytes: memtable_budget / MEMTABLE_GENERATIONS,
         }
     }
 }

@@ -60,13 +60,13 @@ pub(crate) struct SlowRange {
     /// The entries that scans have skipped.
     skipped: u64,
     /// The rows that bulk deletions have removed.
-    deleted: u64,
+    deleted_rows: u64,
 }
 
 impl SlowRange {
     /// The work that scans have wasted or are expected to waste, in skipped entries.
     const fn waste(&self) -> u64 {
-        self.skipped + self.deleted * SKIPPED_PER_DELETED_ROW
+        self.skipped + self.deleted_rows * SKIPPED_PER_DELETED_ROW
     }
 
     /// The range of the keys that a batch deletes, if it is a bulk deletion.
@@ -76,7 +76,7 @@ impl SlowRange {
     ) -> Option<Self> {
         let rows = Some(keys.clone().count() as u64).filter(|rows| *rows >= BULK_DELETION_ROWS)?;
         let (lower, upper) = (keys.clone().min()?.to_vec(), keys.max().map(Vec::from));
-        Some(Self { family, lower, upper, skipped: 0, deleted: rows })
+        Some(Self { family, lower, upper, skipped: 0, deleted_rows: rows })
     }
 
     /// Accounts for the compaction of `compacted`. Returns false if this range needs no further compaction. Rows that
@@ -84,7 +84,7 @@ impl SlowRange {
     fn subtract_compacted(&mut self, compacted: &Self) -> bool {
         if self.overlaps(compacted.family, &compacted.lower, compacted.upper.as_deref()) {
             self.skipped = 0;
-            self.deleted = self.deleted.saturating_sub(compacted.deleted);
+            self.deleted_rows = self.deleted_rows.saturating_sub(compacted.deleted_rows);
         }
         self.waste() > 0
     }
@@ -100,7 +100,7 @@ impl SlowRange {
 #[derive(Clone, Copy)]
 struct SpaceUsage {
     logical: u64,
-    peak: u64,
+    peak_logical: u64,
     free: u64,
     slack: u64,
 }
@@ -118,7 +118,9 @@ impl SpaceUsage {
 
     /// How many more bytes may be written unthrottled.
     fn headroom(self, file_bytes: u64) -> u64 {
-        (BACKPRESSURE_FACTOR * self.peak + self.slack).saturating_sub(file_bytes).min(self.free / 4)
+        (BACKPRESSURE_FACTOR * self.peak_logical + self.slack)
+            .saturating_sub(file_bytes)
+            .min(self.free / 4)
     }
 }
 
@@ -205,7 +207,7 @@ impl Reclaimer {
                 lower: lower.to_vec(),
                 upper: upper.map(Vec::from),
                 skipped,
-                deleted: 0,
+                deleted_rows: 0,
             });
         }
     }
@@ -213,30 +215,30 @@ impl Reclaimer {
     /// Records a bulk deletion. A large deletion arrives as several batches, so ranges that arrive in quick succession
     /// are merged. The batch with the lowest keys arrives last: the store buffers those keys until it commits, but
     /// writes (spills) the higher keys early to save memory.
-    pub(crate) fn record_deletions(&self, mut new: SlowRange, now: Instant) {
-        let previous = self.state.last_deletions.lock().replace((new.clone(), now));
+    pub(crate) fn record_deletions(&self, mut new_range: SlowRange, now: Instant) {
+        let previous = self.state.last_deletions.lock().replace((new_range.clone(), now));
         if let Some((SlowRange { family, lower, upper: Some(upper), .. }, time)) = previous
-            && family == new.family
+            && family == new_range.family
             && now - time < POLL_INTERVAL
         {
-            new.lower = upper.min(new.lower);
-            new.upper = new.upper.map(|upper| upper.max(lower));
+            new_range.lower = upper.min(new_range.lower);
+            new_range.upper = new_range.upper.map(|upper| upper.max(lower));
         }
-        self.record(new);
+        self.record(new_range);
     }
 
-    fn record(&self, new: SlowRange) {
+    fn record(&self, new_range: SlowRange) {
         let mut ranges = self.state.slow_ranges.lock();
-        let mut merged = new.clone();
-        for range in ranges
-            .extract_if(.., |range| range.overlaps(new.family, &new.lower, new.upper.as_deref()))
-        {
+        let mut merged = new_range.clone();
+        for range in ranges.extract_if(.., |range| {
+            range.overlaps(new_range.family, &new_range.lower, new_range.upper.as_deref())
+        }) {
             merged.lower = range.lower.min(merged.lower);
             merged.upper = range.upper.zip(merged.upper).map(|(one, other)| one.max(other));
             merged.skipped += range.skipped;
-            merged.deleted += range.deleted;
+            merged.deleted_rows += range.deleted_rows;
         }
-        if merged.skipped / FLUSH_COST != (merged.skipped - new.skipped) / FLUSH_COST {
+        if merged.skipped / FLUSH_COST != (merged.skipped - new_range.skipped) / FLUSH_COST {
             self.state.has_slow_scans.store(true, Ordering::Relaxed);
             self.state.notify();
         }
@@ -342,7 +344,7 @@ impl State {
     fn space_usage(&self) -> Option<SpaceUsage> {
         Some(SpaceUsage {
             logical: self.logical_bytes.get()?.load(Ordering::Relaxed),
-            peak: self.peak_bytes.load(Ordering::Relaxed),
+            peak_logical: self.peak_bytes.load(Ordering::Relaxed),
             free: self.free_bytes(),
             slack: self.slack_bytes,
         })
@@ -361,12 +363,13 @@ impl State {
     /// may be only after a long compaction.
     fn update_backpressure(&self) -> Result<(), rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(()) };
-        let mut largest = 0;
+        let mut largest_table_bytes = 0;
         for family in self.families() {
-            largest = self.file_bytes(family)?.max(largest);
+            largest_table_bytes = self.file_bytes(family)?.max(largest_table_bytes);
         }
         let written = self.written_bytes.load(Ordering::Relaxed);
-        self.throttle_threshold.store(written + space.headroom(largest), Ordering::Relaxed);
+        self.throttle_threshold
+            .store(written + space.headroom(largest_table_bytes), Ordering::Relaxed);
         self.notify();
         Ok(())
     }
@@ -375,13 +378,15 @@ impl State {
     fn compact_oversized_table(&self) -> Result<Option<bool>, rocksdb::Error> {
         let Some(space) = self.space_usage() else { return Ok(None) };
         for family in self.families() {
-            let before = self.file_bytes(family)?;
-            if space.needs_compaction(before) {
+            let bytes_before = self.file_bytes(family)?;
+            if space.needs_compaction(bytes_before) {
                 let written = self.written_bytes.load(Ordering::Relaxed);
                 self.update_backpressure()?;
                 self.compact(family, None, None);
-                let added = self.written_bytes.load(Ordering::Relaxed) - written;
-                return Ok(Some(self.file_bytes(family)?.saturating_sub(added) < before / 10 * 9));
+                let added_bytes = self.written_bytes.load(Ordering::Relaxed) - written;
+                return Ok(Some(
+                    self.file_bytes(family)?.saturating_sub(added_bytes) < bytes_before / 10 * 9,
+                ));
             }
         }
         self.peak_bytes.store(space.logical, Ordering::Relaxed);
@@ -434,12 +439,12 @@ mod tests {
 
     #[test]
     fn rows_deleted_during_a_compaction_need_a_second_compaction() {
-        let range = |upper: &[u8], skipped, deleted| SlowRange {
+        let range = |upper: &[u8], skipped, deleted_rows| SlowRange {
             family: "latest",
             lower: b"a".to_vec(),
             upper: Some(upper.to_vec()),
             skipped,
-            deleted,
+            deleted_rows,
         };
         let compacted = range(b"m", 10, 100_000);
         let mut extended = range(b"z", 10, 200_000);
@@ -452,14 +457,16 @@ mod tests {
 
     #[test]
     fn compaction_is_skipped_without_enough_free_space() {
-        let full = SpaceUsage { logical: 1000, peak: 2000, free: 500, slack: 50 };
-        assert!(!full.needs_compaction(2000));
-        assert!(SpaceUsage { logical: 300, ..full }.needs_compaction(2000));
+        let nearly_full_disk =
+            SpaceUsage { logical: 1000, peak_logical: 2000, free: 500, slack: 50 };
+        assert!(!nearly_full_disk.needs_compaction(2000));
+        assert!(SpaceUsage { logical: 300, ..nearly_full_disk }.needs_compaction(2000));
     }
 
     #[test]
     fn compaction_threshold_depends_on_logical_size_and_free_space() {
-        let ample_space = SpaceUsage { logical: 1000, peak: 1200, free: 100_000, slack: 50 };
+        let ample_space =
+            SpaceUsage { logical: 1000, peak_logical: 1200, free: 100_000, slack: 50 };
         assert!(!ample_space.needs_compaction(2050));
         assert!(ample_space.needs_compaction(2051));
         assert_eq!(ample_space.headroom(2051), 1599);

@@ -55,12 +55,12 @@ impl CountingEngine {
     }
 
     fn measure<T>(&self, action: impl FnOnce() -> T) -> (T, ReadCost) {
-        let take = || ReadCost {
+        let take_cost = || ReadCost {
             rows: self.rows.swap(0, Ordering::Relaxed),
             record_bytes: self.record_bytes.swap(0, Ordering::Relaxed),
         };
-        take();
-        (action(), take())
+        take_cost();
+        (action(), take_cost())
     }
 }
 
@@ -184,7 +184,7 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-fn incompressible(length: usize) -> Vec<u8> {
+fn incompressible_bytes(length: usize) -> Vec<u8> {
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let next = || {
         state ^= state << 13;
@@ -255,15 +255,15 @@ fn reads_do_not_visit_deleted_keys_even_before_a_compaction() {
         store.put_all("lock/", 0..1000, b"");
         store.delete_prefix("lock/");
         store.put_all("lock/", 1000..1002, b"");
-        let first = RangeRequest { limit: 1, ..list("lock/") };
-        let (response, cost) = engine.measure(|| store.reader.range(&first).unwrap());
+        let first_page = RangeRequest { limit: 1, ..list("lock/") };
+        let (response, cost) = engine.measure(|| store.reader.range(&first_page).unwrap());
         assert_eq!((response.kvs.len(), response.count), (1, 2));
         assert!(cost.rows < 10, "{cost:?}");
 
         let oldest_key = RangeRequest {
             sort_target: SortTarget::Create.into(),
             sort_order: SortOrder::Ascend.into(),
-            ..first
+            ..first_page
         };
         let RangeRequest { key, range_end, .. } = list("lock/");
         let success = [
@@ -286,8 +286,8 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
     const KEYS: usize = 100;
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..KEYS, &[0; 500]);
-        let old = RangeRequest { revision: store.reader.revision(), ..list("key") };
-        let expected = store.reader.range(&old).unwrap().kvs;
+        let historical = RangeRequest { revision: store.reader.revision(), ..list("key") };
+        let expected = store.reader.range(&historical).unwrap().kvs;
         for _ in 0..30 {
             store.put_all("key", 0..KEYS, &[1; 500]);
         }
@@ -296,17 +296,17 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
                 store.delete_prefix("key");
             }
             let read = |request| engine.measure(|| store.reader.range(&request).unwrap());
-            let (response, cost) = read(old.clone());
+            let (response, cost) = read(historical.clone());
             assert_eq!(response.kvs, expected);
             assert!(cost.rows <= 3 * KEYS && cost.record_bytes < KEYS * 600, "{cost:?}");
-            let (_, cost) = read(RangeRequest { keys_only: true, ..old.clone() });
+            let (_, cost) = read(RangeRequest { keys_only: true, ..historical.clone() });
             assert!(cost.rows <= 2 * KEYS && cost.record_bytes == 0, "{cost:?}");
-            let (response, cost) = read(RangeRequest { limit: 1, ..old.clone() });
+            let (response, cost) = read(RangeRequest { limit: 1, ..historical.clone() });
             assert_eq!((&response.kvs[..], response.count), (&expected[..1], KEYS as i64));
             assert!(cost.rows < KEYS + 10 && cost.record_bytes < 600, "{cost:?}");
             let key = put("key", 7, b"").key;
             let (response, cost) =
-                read(RangeRequest { key, range_end: Bytes::new(), ..old.clone() });
+                read(RangeRequest { key, range_end: Bytes::new(), ..historical.clone() });
             assert_eq!(response.kvs, expected[7..8]);
             assert!(cost.rows <= 4, "{cost:?}");
         }
@@ -317,11 +317,11 @@ fn the_cost_of_a_historical_read_does_not_grow_with_later_versions() {
 fn a_key_that_was_overwritten_once_needs_no_seek() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..100, b"old");
-        let old =
+        let historical =
             RangeRequest { revision: store.reader.revision(), keys_only: true, ..list("key") };
-        let expected = store.reader.range(&old).unwrap().kvs;
+        let expected = store.reader.range(&historical).unwrap().kvs;
         store.put_all("key", 0..100, b"new");
-        let (response, cost) = engine.measure(|| store.reader.range(&old).unwrap());
+        let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
         assert_eq!((response.kvs, cost.rows), (expected, 100));
     });
 }
@@ -331,13 +331,13 @@ fn the_count_at_an_old_revision_reads_neither_the_range_nor_the_history() {
     const KEYS: usize = 3000;
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..KEYS, b"");
-        let old =
+        let historical =
             RangeRequest { revision: store.reader.revision(), count_only: true, ..list("key") };
         store.put_all("other", 0..10, &[0; 64 << 10]);
         store.delete_prefix("key000001");
-        for written in [KEYS..KEYS + 7, 1000..KEYS] {
-            store.put_all("key", written, b"");
-            let (response, cost) = engine.measure(|| store.reader.range(&old).unwrap());
+        for key_numbers in [KEYS..KEYS + 7, 1000..KEYS] {
+            store.put_all("key", key_numbers, b"");
+            let (response, cost) = engine.measure(|| store.reader.range(&historical).unwrap());
             assert_eq!(response.count, KEYS as i64);
             assert!(cost.rows < 512 && cost.record_bytes == 0, "{cost:?}");
         }
@@ -355,11 +355,11 @@ fn filtered_and_sorted_ranges_load_only_returned_values() {
             sort_order: SortOrder::Descend.into(),
             ..list("pod")
         };
-        for (request, returned) in [(no_matches, 0), (newest, 10)] {
+        for (request, expected_kvs) in [(no_matches, 0), (newest, 10)] {
             let (response, cost) = engine.measure(|| store.reader.range(&request).unwrap());
-            assert_eq!((response.kvs.len(), response.count), (returned, 200));
+            assert_eq!((response.kvs.len(), response.count), (expected_kvs, 200));
             assert!(response.kvs.iter().all(|pair| pair.0.len() > 4096));
-            assert!(cost.record_bytes <= returned * 4200, "{cost:?}");
+            assert!(cost.record_bytes <= expected_kvs * 4200, "{cost:?}");
         }
     });
 }
@@ -415,16 +415,16 @@ fn an_event_scan_loads_a_bounded_amount_of_previous_values() {
         store.put_all("pod", 0..100, &[0; 64 << 10]);
         let mut next = store.reader.revision() + 1;
         store.put_all("pod", 0..100, b"");
-        let mut loaded = 0;
+        let mut prev_kv_count = 0;
         while next <= store.reader.revision() {
             let read = || store.reader.events(next, i64::MAX, 256 << 10, &|_| true, true).unwrap();
             let (scan, cost) = engine.measure(read);
             assert!(cost.record_bytes < 512 << 10, "{cost:?}");
             let events = scan.batches.iter().flat_map(|batch| &batch.events);
-            loaded += events.filter(|event| event.previous_key_value.is_some()).count();
+            prev_kv_count += events.filter(|event| event.previous_key_value.is_some()).count();
             next = scan.next;
         }
-        assert_eq!(loaded, 100);
+        assert_eq!(prev_kv_count, 100);
     });
 }
 
@@ -437,9 +437,9 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
     let prefix = "k".repeat(4000);
     store.put_all(&prefix, 0..KEYS, b"value");
     let state = |store: &Store| {
-        let mut exported = 0;
+        let mut exported_records = 0;
         let mut count = |_, _, _| {
-            exported += 1;
+            exported_records += 1;
             ControlFlow::Continue(())
         };
         let reader = &store.reader;
@@ -447,7 +447,7 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
         let keys = reader.range(&list(&prefix)).unwrap();
         (
             keys,
-            exported,
+            exported_records,
             reader.key_count().unwrap(),
             reader.hash().unwrap(),
             reader.logical_bytes(),
@@ -523,11 +523,11 @@ fn a_historical_read_does_not_visit_deletions_before_its_revision() {
         let request = RangeRequest { revision: store.reader.revision(), ..list("lock/") };
         let expected = store.reader.range(&request).unwrap().kvs;
         assert_eq!(expected.len(), 2);
-        for deleted in ["other", "lock/00001001", "lock/00001000"] {
-            store.delete_prefix(deleted);
+        for deleted_prefix in ["other", "lock/00001001", "lock/00001000"] {
+            store.delete_prefix(deleted_prefix);
             let (response, cost) = engine.measure(|| store.reader.range(&request).unwrap());
             assert_eq!(response.kvs, expected);
-            assert!(cost.rows < 10, "{deleted}: {cost:?}");
+            assert!(cost.rows < 10, "{deleted_prefix}: {cost:?}");
         }
     });
 }
@@ -541,11 +541,12 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
     store.apply((0..KEYS).map(|n| Request::Put(PutRequest { lease: 1, ..put("lock/", n, b"") })));
     store.delete_prefix("lock/");
     let reader = store.reader;
-    let first = RangeRequest { limit: 1, ..list("lock/") };
-    let scans: [&dyn Fn(); 2] = [&|| assert_eq!(reader.range(&first).unwrap().count, 0), &|| {
-        assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty())
-    }];
-    assert_eq!(reader.try_range(&first).unwrap(), None, "tombstones count against the budget");
+    let first_page = RangeRequest { limit: 1, ..list("lock/") };
+    let scans: [&dyn Fn(); 2] =
+        [&|| assert_eq!(reader.range(&first_page).unwrap().count, 0), &|| {
+            assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty())
+        }];
+    assert_eq!(reader.try_range(&first_page).unwrap(), None, "tombstones count against the budget");
     for scan in scans {
         let skipped = || counter_delta(PerfMetric::InternalDeleteSkippedCount, scan);
         assert_eq!(skipped(), KEYS as u64);
@@ -557,7 +558,7 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
 fn small_values_are_read_without_their_large_neighbours() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
-    let large = incompressible(256 << 10);
+    let large = incompressible_bytes(256 << 10);
     for number in 0..20 {
         store.put_all("small", number..number + 1, &large[..2048]);
         store.put_all("large", number..number + 1, &large);
@@ -577,7 +578,7 @@ fn the_space_of_compacted_large_values_is_reclaimed_automatically() {
     let directory = tempfile::tempdir().unwrap();
     let options = RocksDbOptions { memory_bytes: MEMORY_BYTES, ..RocksDbOptions::default() };
     let mut store = Store::open(Arc::new(RocksDbEngine::open(directory.path(), &options).unwrap()));
-    let value = incompressible(1 << 20);
+    let value = incompressible_bytes(1 << 20);
     for _ in 0..40 {
         store.put_all("key", 0..1, &value);
     }
@@ -592,7 +593,7 @@ fn defragmentation_skips_clean_tables_and_the_size_covers_all_files() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = Store::open(rocksdb(directory.path()));
     let engine = store.reader.engine();
-    let values = incompressible(1000 * 500);
+    let values = incompressible_bytes(1000 * 500);
     let put_all = |store: &mut Store| {
         let puts = values.chunks(500).enumerate();
         store.apply(puts.map(|(number, value)| Request::Put(put("key", number, value))));

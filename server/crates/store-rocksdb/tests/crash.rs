@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use common::{
-    counter, decode_counter, numbered_batch, numbered_model, open, write_numbered_batches,
+    decode_counter, last_batch_number, numbered_batch, numbered_model, open, write_numbered_batches,
 };
 use metastore_store::engine::{Engine, Table};
 use metastore_store::reference_model::{KeyDistribution, RandomCommands};
@@ -29,23 +29,23 @@ fn a_killed_process_leaves_whole_batches_in_all_tables() {
     let mut random = RandomCommands::new(metastore_mutations::seed(), KeyDistribution::Narrow);
     let directory = tempfile::tempdir().expect("a temporary directory");
     let directory = directory.path().join("db");
-    let mut durable = 0;
+    let mut last_recovered = 0;
     for crash in 0..CRASHES {
         let batches = 1 + random.below(4000);
         let flushed = run_until_abort(&directory, batches);
         let engine = open(&directory);
-        let recovered = counter(&engine);
+        let recovered = last_batch_number(&engine);
         eprintln!(
             "crash {crash}: {batches} batches written, {flushed} flushed, {recovered} recovered"
         );
         assert!(
-            recovered >= flushed.max(durable),
-            "lost batches: recovered {recovered}, flushed {flushed}, previously recovered {durable}"
+            recovered >= flushed.max(last_recovered),
+            "lost batches: recovered {recovered}, flushed {flushed}, previously recovered {last_recovered}"
         );
         numbered_model(recovered).assert_equals(&engine);
-        durable = recovered;
+        last_recovered = recovered;
     }
-    assert!(durable > 0, "nothing survived, so nothing was tested");
+    assert!(last_recovered > 0, "nothing survived, so nothing was tested");
 }
 
 /// Runs this binary as the writer. Returns the last batch that it reported as flushed.
@@ -58,9 +58,9 @@ fn run_until_abort(directory: &Path, batches: u64) -> i64 {
         .output()
         .expect("the binary starts");
     assert!(!output.status.success(), "the writer should have aborted");
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(printed.contains("writing"), "the writer never started writing: {printed}");
-    printed
+    let stdout_text = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout_text.contains("writing"), "the writer never started writing: {stdout_text}");
+    stdout_text
         .lines()
         .filter_map(|line| line.strip_prefix("flushed "))
         .filter_map(|number| number.parse().ok())
@@ -70,7 +70,7 @@ fn run_until_abort(directory: &Path, batches: u64) -> i64 {
 
 fn write_until_abort(directory: &Path, batches: u64) -> ! {
     let engine = open(directory);
-    let first = counter(&engine) + 1;
+    let first = last_batch_number(&engine) + 1;
     println!("\nwriting");
     for number in first..first + batches as i64 {
         engine.write(numbered_batch(number)).expect("the batch is written");
@@ -108,15 +108,16 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
         });
         let stop_guard = StopWriter(&stop);
         for copy in 0..5 {
-            let into = directory.path().join(format!("copy-{copy}"));
+            let checkpoint_dir = directory.path().join(format!("copy-{copy}"));
             // Read only one table: the writer could advance between the reads of two tables.
             let written =
                 decode_counter(engine.get_row(Table::Meta, common::COUNTER).expect("read the row"));
-            let row =
-                engine.checkpoint(&into, Table::Meta, common::COUNTER).expect("checkpoint works");
-            assert!(!into.join("LOG").exists(), "reading must not create files");
-            let copy = open(&into);
-            let recovered = counter(&copy);
+            let row = engine
+                .checkpoint(&checkpoint_dir, Table::Meta, common::COUNTER)
+                .expect("checkpoint works");
+            assert!(!checkpoint_dir.join("LOG").exists(), "reading must not create files");
+            let copy = open(&checkpoint_dir);
+            let recovered = last_batch_number(&copy);
             assert_eq!(decode_counter(row), recovered, "the row does not match the checkpoint");
             assert!(recovered >= written, "wrote {written} batches, recovered {recovered}");
             assert!(recovered >= previous, "a later checkpoint has fewer batches");

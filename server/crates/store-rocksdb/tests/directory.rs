@@ -151,7 +151,7 @@ fn a_foreign_database_is_rejected() {
 }
 
 /// Opens a closed database directly, to simulate another version's changes.
-fn alter(directory: &Path, change: impl FnOnce(&mut DB)) {
+fn edit_raw_database(directory: &Path, change: impl FnOnce(&mut DB)) {
     let families = DB::list_cf(&Options::default(), directory).expect("list the column families");
     let mut db = DB::open_cf(&Options::default(), directory, families).expect("open the database");
     change(&mut db);
@@ -165,14 +165,14 @@ fn write_format(db: &DB, format: u32) {
 #[test]
 fn a_newer_format_is_rejected() {
     let (_parent, directory) = populated_database();
-    alter(&directory, |db| write_format(db, 4));
+    edit_raw_database(&directory, |db| write_format(db, 4));
     assert_contains(&open_error(&directory), &["format 4", "reads format 3", "newer version"]);
 }
 
 #[test]
 fn a_newer_format_with_more_tables_is_rejected() {
     let (_parent, directory) = populated_database();
-    alter(&directory, |db| {
+    edit_raw_database(&directory, |db| {
         write_format(db, 4);
         db.create_cf("version_index", &Options::default()).expect("create the column family");
     });
@@ -200,13 +200,13 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
     drop(store);
     let expected = (index(&*engine), latest(&*engine));
     assert!(expected.0.iter().all(|rows| !rows.is_empty()));
-    let leaked = LatestRow { tombstone: true, ..common::latest_row(Revision::new(2, 0), b"") };
-    let latest_rows = vec![("leaked".into(), Some(leaked))];
+    let leaked_row = LatestRow { tombstone: true, ..common::latest_row(Revision::new(2, 0), b"") };
+    let latest_rows = vec![("leaked".into(), Some(leaked_row))];
     engine
         .write(WriteBatch { latest: latest_rows, ..WriteBatch::default() })
         .expect("the engine works");
     drop(engine);
-    alter(directory, |db| {
+    edit_raw_database(directory, |db| {
         db.drop_cf("versions").expect("drop the column family");
         db.drop_cf("deleted_keys").expect("drop the column family");
         db.create_cf("history_index", &Options::default()).expect("create the column family");
@@ -217,17 +217,17 @@ fn migration_builds_the_history_index_and_removes_leaked_rows() {
         let engine = open(directory);
         assert_eq!((index(&engine), latest(&engine)), expected);
         drop(engine);
-        alter(directory, |db| write_format(db, 2));
+        edit_raw_database(directory, |db| write_format(db, 2));
     }
     drop(open(directory));
-    alter(directory, |db| db.drop_cf("versions").expect("drop the column family"));
+    edit_raw_database(directory, |db| db.drop_cf("versions").expect("drop the column family"));
     assert_contains(&open_error(directory), &["damaged", "versions"]);
 }
 
 #[test]
 fn a_missing_column_family_is_rejected() {
     let (_parent, directory) = populated_database();
-    alter(&directory, |db| db.drop_cf("lease").expect("drop the column family"));
+    edit_raw_database(&directory, |db| db.drop_cf("lease").expect("drop the column family"));
     assert_contains(&open_error(&directory), &["damaged", "missing [\"lease\"]"]);
 }
 

@@ -77,26 +77,26 @@ pub struct Applier {
 
 /// The changes of the current command. They share one main revision.
 pub(crate) struct WriteTxn {
-    base: i64,
+    base_revision: i64,
     changes: i64,
     events: Vec<StoredEvent>,
     /// The lowest and the highest key whose deletion was spilled.
-    spilled: Option<(Bytes, Bytes)>,
+    spilled_bounds: Option<(Bytes, Bytes)>,
 }
 
 impl WriteTxn {
     /// The revision that a read inside the command sees and reports in its header.
     pub fn revision(&self) -> i64 {
-        self.base + i64::from(self.changes > 0)
+        self.base_revision + i64::from(self.changes > 0)
     }
 
     /// The revision that the command's changes get.
     pub fn main(&self) -> i64 {
-        self.base + 1
+        self.base_revision + 1
     }
 
     /// Allocates the revision of the next change.
-    fn next(&mut self) -> Revision {
+    fn next_revision(&mut self) -> Revision {
         self.changes += 1;
         Revision::new(self.main(), self.changes - 1)
     }
@@ -361,9 +361,14 @@ impl Applier {
             }
         };
         self.store_blocks(&changes);
-        let compacted = self.state.compact_revision != self.shared.compact_revision();
-        let resized = self.state.bytes_added != self.shared.bytes_added.load(Ordering::Relaxed);
-        if self.state.revision != self.overlay.committed_revision || compacted || resized {
+        let compact_revision_changed =
+            self.state.compact_revision != self.shared.compact_revision();
+        let size_changed =
+            self.state.bytes_added != self.shared.bytes_added.load(Ordering::Relaxed);
+        if self.state.revision != self.overlay.committed_revision
+            || compact_revision_changed
+            || size_changed
+        {
             let state = self.state.encode();
             self.overlay.set_row(Table::Meta, STATE_ROW, Some(state));
         }
@@ -425,16 +430,16 @@ impl Applier {
     /// then, the rebuild is repeated.
     pub(crate) fn rebuild_key_counts(&mut self) -> Result<(), EngineError> {
         // Only this thread writes keys, so the engine matches the published revision except for spilled deletions.
-        let mut rebuilt = count_keys(&self.shared.engine, self.shared.revision())?;
+        let mut rebuilt_counts = count_keys(&self.shared.engine, self.shared.revision())?;
         spill::scan(&*self.shared.engine, self.shared.revision(), i64::MAX, |key, _, _| {
-            let (fence, count) = rebuilt.block_of(&key);
-            rebuilt.set(fence.clone(), count + 1);
+            let (fence, count) = rebuilt_counts.block_of(&key);
+            rebuilt_counts.set(fence.clone(), count + 1);
             Ok(())
         })?;
-        let changes = self.shared.counts.read().changes_to(&rebuilt);
+        let changes = self.shared.counts.read().changes_to(&rebuilt_counts);
         if !changes.is_empty() {
             self.store_blocks(&changes);
-            *self.shared.counts.write() = rebuilt;
+            *self.shared.counts.write() = rebuilt_counts;
             self.counts_rebuilt = true;
         }
         Ok(())
@@ -449,7 +454,7 @@ impl Applier {
             self.state.revision
         );
         let StoreState { revision, compact_revision, bytes_added } = self.state;
-        let oversized: Vec<Bytes> = changes
+        let oversized_blocks: Vec<Bytes> = changes
             .iter()
             .filter(|(_, count)| count.is_some_and(|count| count >= SPLIT_KEYS))
             .map(|(fence, _)| fence.clone())
@@ -465,7 +470,7 @@ impl Applier {
         self.shared.bytes_added.store(bytes_added, Ordering::Relaxed);
         self.shared.report_size();
         self.shared.compact_revision.store(compact_revision, Ordering::Release);
-        for fence in oversized {
+        for fence in oversized_blocks {
             if !self.split_block(fence)? {
                 // The rebuild replaces all blocks, so nothing is left to split.
                 self.rebuild_key_counts()?;
@@ -502,14 +507,19 @@ impl Applier {
     // ---- key writes -------------------------------------------------------------------------
 
     pub(crate) fn begin(&self) -> WriteTxn {
-        WriteTxn { base: self.state.revision, changes: 0, events: Vec::new(), spilled: None }
+        WriteTxn {
+            base_revision: self.state.revision,
+            changes: 0,
+            events: Vec::new(),
+            spilled_bounds: None,
+        }
     }
 
     /// Advances the revision if anything was written, and returns the revision after the command.
     pub(crate) fn finish(&mut self, write: WriteTxn) -> i64 {
         let revision = write.revision();
         if write.changes > 0 {
-            let omitted = write.spilled.map(|(lowest, highest)| {
+            let omitted = write.spilled_bounds.map(|(lowest, highest)| {
                 Box::new(KeyRange::new(lowest, [&highest[..], b"\0"].concat().into()))
             });
             self.state.revision = revision;
@@ -565,7 +575,7 @@ impl Applier {
         self.op_counts.puts += 1;
         self.op_counts.put_bytes += (put.key.len() + value.len()) as u64;
         let lease = if put.ignore_lease { live.map_or(0, |live| live.lease) } else { put.lease };
-        let revision = write.next();
+        let revision = write.next_revision();
         let version = live.map_or(1, |live| live.version + 1);
         let create_revision = live.map_or(revision.main, |live| live.create_revision);
         let pair = KeyValueRef {
@@ -602,7 +612,7 @@ impl Applier {
             },
             previous_key_value: None,
         };
-        self.record(write, key, row, pair, event, previous_pair.as_ref(), live)?;
+        self.record_change(write, key, row, pair, event, previous_pair.as_ref(), live)?;
         Ok(PutResponse {
             header: header(write.main()),
             prev_kv: previous_pair.filter(|_| put.prev_kv),
@@ -659,7 +669,7 @@ impl Applier {
             self.change_lease(&key, live.lease, 0);
             let is_committed = live.revision.main <= self.overlay.committed_revision;
             if may_spill && is_committed && self.deletion_bytes >= self.deletion_bytes_max {
-                let revision = write.next();
+                let revision = write.next_revision();
                 self.cache.insert(&key, Metadata::deleted(revision));
                 self.state.bytes_added += spill::add(&mut spilled, key, live, revision);
             } else {
@@ -669,10 +679,10 @@ impl Applier {
         }
         if let Some(((first, _), (last, _))) = spilled.latest.first().zip(spilled.latest.last()) {
             let (lowest, highest) = write
-                .spilled
+                .spilled_bounds
                 .as_ref()
                 .map_or((first, last), |(lowest, highest)| (lowest.min(first), highest.max(last)));
-            write.spilled = Some((lowest.clone(), highest.clone()));
+            write.spilled_bounds = Some((lowest.clone(), highest.clone()));
             self.overlay.has_spilled = true;
             self.overlay.last_deletion = write.main();
             self.shared.last_deletion.store(write.main(), Ordering::Release);
@@ -688,9 +698,9 @@ impl Applier {
         live: Metadata,
         previous_pair: Option<&EncodedKeyValue>,
     ) -> Result<(), EngineError> {
-        let revision = write.next();
-        let stored = KeyValueRef { key, ..KeyValueRef::default() }.encode();
-        let key = encoding::key(&stored)?;
+        let revision = write.next_revision();
+        let tombstone_pair = KeyValueRef { key, ..KeyValueRef::default() }.encode();
+        let key = encoding::key(&tombstone_pair)?;
         let row = LatestRow {
             revision,
             create_revision: 0,
@@ -702,12 +712,12 @@ impl Applier {
         };
         let previous = self.prev_kv_revision(live.revision, revision.main)?;
         let event = StoredEvent::deletion(&key, revision, previous)?;
-        self.record(write, key, row, stored, event, previous_pair, Some(live))
+        self.record_change(write, key, row, tombstone_pair, event, previous_pair, Some(live))
     }
 
     /// Records a change in the overlay, the cache and the events.
     #[allow(clippy::too_many_arguments)]
-    fn record(
+    fn record_change(
         &mut self,
         write: &mut WriteTxn,
         key: Bytes,

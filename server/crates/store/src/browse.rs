@@ -74,12 +74,12 @@ fn child_prefix_end(key: &[u8], prefix_bytes: usize) -> Option<usize> {
     Some(prefix_bytes + 1 + slash + 1)
 }
 
-fn contains_all(key: &[u8], words: &[Vec<u8>]) -> bool {
-    if words.is_empty() {
+fn contains_all(key: &[u8], search_terms: &[Vec<u8>]) -> bool {
+    if search_terms.is_empty() {
         return true;
     }
     let key = key.to_ascii_lowercase();
-    words.iter().all(|word| key.windows(word.len()).any(|part| part == word))
+    search_terms.iter().all(|term| key.windows(term.len()).any(|part| part == term))
 }
 
 impl Reader {
@@ -110,13 +110,13 @@ impl Reader {
     pub fn search_keys(
         &self,
         prefix: &[u8],
-        words: &[Vec<u8>],
+        search_terms: &[Vec<u8>],
         after: &[u8],
         limit: usize,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<KeyPage, ReadError> {
         let mut range = prefix_range(prefix);
-        if words.is_empty() && !after.is_empty() {
+        if search_terms.is_empty() && !after.is_empty() {
             // `after` must not move the start outside the prefix, which is all that the client may read.
             range.start = range.start.max([after, b"\0"].concat().into());
         }
@@ -126,7 +126,7 @@ impl Reader {
             if is_cancelled() {
                 return ControlFlow::Break(());
             }
-            if !contains_all(key, words) {
+            if !contains_all(key, search_terms) {
                 return ControlFlow::Continue(());
             }
             count += 1;
@@ -134,9 +134,9 @@ impl Reader {
                 keys.push(Bytes::copy_from_slice(key));
             }
             // Without search words, the total comes from the count index, so the scan can stop at a full page.
-            break_if(words.is_empty() && keys.len() == limit)
+            break_if(search_terms.is_empty() && keys.len() == limit)
         })?;
-        if words.is_empty() {
+        if search_terms.is_empty() {
             count = self.count_with_prefix(prefix)?;
         }
         let mut matches = Vec::with_capacity(keys.len());

@@ -31,19 +31,19 @@ pub(crate) fn collect_step(
     revision_max: i64,
 ) -> Result<bool, EngineError> {
     let mut garbage = shared.garbage.lock();
-    let finished = shared.finished_compact_revision.load(Ordering::Acquire);
+    let finished_revision = shared.finished_compact_revision.load(Ordering::Acquire);
     let window = match &mut garbage.window {
         Some(window) => window,
         None => {
             let to = shared.compact_revision().min(revision_max);
-            if to <= finished {
-                return Ok(shared.compact_revision() > finished);
+            if to <= finished_revision {
+                return Ok(shared.compact_revision() > finished_revision);
             }
             let sizes = RecentSizes::new(garbage.sizes_bytes_max);
             garbage.window.insert(CompactionWindow {
-                from: finished,
+                from: finished_revision,
                 to,
-                next: Revision::new(finished.max(0), 0),
+                next: Revision::new(finished_revision.max(0), 0),
                 sizes,
             })
         }
@@ -51,33 +51,36 @@ pub(crate) fn collect_step(
     let batch = scan_window(shared, window, batch_revisions.max(1))?;
     let is_last = batch.next.is_none();
     let bytes_removed = shared.bytes_removed.load(Ordering::Relaxed) + batch.bytes;
-    let state = GcProgress { finished: if is_last { window.to } else { finished }, bytes_removed };
-    let records = batch.dead.len();
-    if is_last || !batch.dead.is_empty() || !batch.index_rows.is_empty() {
+    let progress = GcProgress {
+        finished_revision: if is_last { window.to } else { finished_revision },
+        bytes_removed,
+    };
+    let record_count = batch.dead_records.len();
+    if is_last || !batch.dead_records.is_empty() || !batch.index_rows.is_empty() {
         let mut rows = batch.index_rows;
-        rows.push((Table::Meta, GC_PROGRESS_ROW, Some(state.encode())));
+        rows.push((Table::Meta, GC_PROGRESS_ROW, Some(progress.encode())));
         shared.engine.write(WriteBatch {
-            delete_revisions: batch.dead,
+            delete_revisions: batch.dead_records,
             rows,
             ..WriteBatch::default()
         })?;
         shared.bytes_removed.store(bytes_removed, Ordering::Relaxed);
         shared.report_size();
-        shared.counters.count_collected(records);
+        shared.counters.count_collected(record_count);
     }
     match batch.next {
         Some(next) => window.next = next,
         None => {
             garbage.window = None;
-            shared.finished_compact_revision.store(state.finished, Ordering::Release);
+            shared.finished_compact_revision.store(progress.finished_revision, Ordering::Release);
         }
     }
-    Ok(!is_last || shared.compact_revision() > state.finished)
+    Ok(!is_last || shared.compact_revision() > progress.finished_revision)
 }
 
 #[derive(Default)]
 struct GarbageBatch {
-    dead: Vec<Revision>,
+    dead_records: Vec<Revision>,
     /// The history index rows of the scanned changes, to be deleted.
     index_rows: Vec<(Table, Bytes, Option<Bytes>)>,
     bytes: i64,
@@ -88,7 +91,7 @@ struct GarbageBatch {
 impl GarbageBatch {
     fn add_dead(&mut self, revision: Revision, bytes: i64) {
         self.bytes += bytes;
-        self.dead.push(revision);
+        self.dead_records.push(revision);
     }
 }
 
@@ -99,16 +102,16 @@ fn scan_window(
 ) -> Result<GarbageBatch, EngineError> {
     let mut batch = GarbageBatch::default();
     let mut superseded = Vec::new();
-    let mut records = 0;
+    let mut record_count = 0;
     let mut failure = None;
     let to = Revision::new(window.to, i64::MAX);
     shared.engine.scan_revisions(window.next, to, &mut |revision, tombstone, record| {
-        let dead = batch.dead.len() + superseded.len();
-        if dead >= dead_max || records == dead_max.saturating_mul(READS_PER_DELETE) {
+        let dead_records = batch.dead_records.len() + superseded.len();
+        if dead_records >= dead_max || record_count == dead_max.saturating_mul(READS_PER_DELETE) {
             batch.next = Some(revision);
             return ControlFlow::Break(());
         }
-        records += 1;
+        record_count += 1;
         if !tombstone {
             window.sizes.push(revision, &record);
         } else if revision.main < window.to {
@@ -148,7 +151,7 @@ fn scan_window(
         }
     }
     // A memtable inserts sorted rows faster.
-    batch.dead.sort_unstable();
+    batch.dead_records.sort_unstable();
     batch.index_rows.sort_unstable();
     Ok(batch)
 }

@@ -68,28 +68,28 @@ pub(crate) struct UncommittedCounts {
     pub puts: u64,
     pub deletes: u64,
     pub put_bytes: u64,
-    finished: StoreCounterValues,
+    batch_totals: StoreCounterValues,
 }
 
 impl UncommittedCounts {
     /// Ends a command, or its read phase.
     pub fn finish_command(&mut self) {
-        let Self { ranges, puts, deletes, put_bytes, finished } = self;
-        finished.transactions += u64::from(*ranges + *puts + *deletes > 1);
-        finished.ranges += std::mem::take(ranges);
-        finished.puts += std::mem::take(puts);
-        finished.deletes += std::mem::take(deletes);
-        finished.put_bytes += std::mem::take(put_bytes);
+        let Self { ranges, puts, deletes, put_bytes, batch_totals } = self;
+        batch_totals.transactions += u64::from(*ranges + *puts + *deletes > 1);
+        batch_totals.ranges += std::mem::take(ranges);
+        batch_totals.puts += std::mem::take(puts);
+        batch_totals.deletes += std::mem::take(deletes);
+        batch_totals.put_bytes += std::mem::take(put_bytes);
     }
 
     pub fn publish(&mut self, counters: &StoreCounters) {
-        let finished = std::mem::take(&mut self.finished);
+        let batch_totals = std::mem::take(&mut self.batch_totals);
         for (counter, count) in [
-            (&counters.ranges, finished.ranges),
-            (&counters.puts, finished.puts),
-            (&counters.deletes, finished.deletes),
-            (&counters.transactions, finished.transactions),
-            (&counters.put_bytes, finished.put_bytes),
+            (&counters.ranges, batch_totals.ranges),
+            (&counters.puts, batch_totals.puts),
+            (&counters.deletes, batch_totals.deletes),
+            (&counters.transactions, batch_totals.transactions),
+            (&counters.put_bytes, batch_totals.put_bytes),
         ] {
             if count > 0 {
                 counter.fetch_add(count, Ordering::Relaxed);

@@ -38,7 +38,7 @@ impl StoreRevisions {
         Ok(Self {
             revision: state.revision,
             compact_revision: state.compact_revision,
-            finished_compact_revision: gc_progress.finished,
+            finished_compact_revision: gc_progress.finished_revision,
         })
     }
 }

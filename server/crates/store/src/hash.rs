@@ -33,36 +33,36 @@ pub(crate) enum HashPurpose {
 pub(crate) fn hash_at(
     engine: &dyn Engine,
     revision: i64,
-    compacted: i64,
-    finished: i64,
+    compact_revision: i64,
+    finished_revision: i64,
     purpose: HashPurpose,
 ) -> Result<u32, EngineError> {
-    let initial = crc32c::crc32c(BUCKET_NAME);
+    let initial_hash = crc32c::crc32c(BUCKET_NAME);
     if revision < 0 {
         // There is nothing to hash. Do not scan: an encoded negative revision would sort last.
-        return Ok(initial);
+        return Ok(initial_hash);
     }
-    let superseded = find_superseded(engine, revision, compacted, finished)?;
-    let mut filtered = initial;
-    let mut unfiltered = initial;
+    let superseded = find_superseded(engine, revision, compact_revision, finished_revision)?;
+    let mut filtered_hash = initial_hash;
+    let mut unfiltered_hash = initial_hash;
     let mut any_live = superseded.live_after_compaction > 0
         || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
-    let to = Revision::new(compacted.max(0), i64::MAX);
+    let to = Revision::new(compact_revision.max(0), i64::MAX);
     try_for_each_revision(engine, Revision::NONE, to, |at, tombstone, record| {
         if tombstone || superseded.at_compaction.contains(&at) {
             return Ok(());
         }
         if !any_live {
-            append(&mut unfiltered, at, false, &record);
+            append(&mut unfiltered_hash, at, false, &record);
         }
         if !superseded.at_revision.contains(&at) {
-            append(&mut filtered, at, false, &record);
+            append(&mut filtered_hash, at, false, &record);
             any_live = true;
         }
         Ok(())
     })?;
-    let mut hash = if any_live { filtered } else { unfiltered };
-    let from = Revision::new(compacted.max(0) + 1, 0);
+    let mut hash = if any_live { filtered_hash } else { unfiltered_hash };
+    let from = Revision::new(compact_revision.max(0) + 1, 0);
     let to = Revision::new(revision, i64::MAX);
     try_for_each_revision(engine, from, to, |at, tombstone, record| {
         append(&mut hash, at, tombstone, &record);
@@ -107,19 +107,19 @@ struct SupersededRecords {
 fn find_superseded(
     engine: &dyn Engine,
     revision: i64,
-    compacted: i64,
-    finished: i64,
+    compact_revision: i64,
+    finished_revision: i64,
 ) -> Result<SupersededRecords, EngineError> {
     let mut records = SupersededRecords::default();
-    if compacted <= 0 {
+    if compact_revision <= 0 {
         // No record is at or below the compact revision, so skip this extra pass over the history.
         return Ok(records);
     }
-    let from = Revision::new(finished.max(0), 0);
+    let from = Revision::new(finished_revision.max(0), 0);
     let to = Revision::new(revision, i64::MAX);
     try_for_each_revision(engine, from, to, |at, tombstone, record| {
         let previous = record.previous;
-        if at.main <= compacted {
+        if at.main <= compact_revision {
             records.at_compaction.insert(previous);
             return Ok(());
         }
@@ -130,7 +130,7 @@ fn find_superseded(
         if !tombstone && !recreated {
             records.live_after_compaction += 1;
         }
-        if previous.main > compacted {
+        if previous.main > compact_revision {
             // The record before a creation is a tombstone, which was not live.
             records.live_after_compaction -= i64::from(!created);
         } else if !previous.is_none() {

@@ -30,8 +30,8 @@ pub struct Importer {
     /// Changes up to this revision need no row in the history index.
     compact_revision: i64,
     leases: HashSet<i64>,
-    last: Revision,
-    pending: Vec<(Revision, bool, EncodedKeyValue)>,
+    last_revision: Revision,
+    pending_records: Vec<(Revision, bool, EncodedKeyValue)>,
     pending_bytes: usize,
     rows: Vec<(Table, Bytes, Option<Bytes>)>,
     bytes_added: i64,
@@ -44,8 +44,8 @@ impl Importer {
             engine,
             compact_revision,
             leases: HashSet::new(),
-            last: Revision::NONE,
-            pending: Vec::new(),
+            last_revision: Revision::NONE,
+            pending_records: Vec::new(),
             pending_bytes: 0,
             rows: Vec::new(),
             bytes_added: 0,
@@ -76,31 +76,32 @@ impl Importer {
         tombstone: bool,
         key_value: Bytes,
     ) -> Result<(), EngineError> {
-        if revision <= self.last {
+        if revision <= self.last_revision {
             return Err(EngineError::Storage(format!(
                 "revision {revision} follows revision {} in the imported data: the input is damaged",
-                self.last
+                self.last_revision
             )));
         }
         // Never split a revision across batches: if a key is deleted and recreated in one revision, the new record
         // points to the tombstone.
-        let is_full = self.pending.len() >= BATCH_RECORDS || self.pending_bytes >= BATCH_BYTES;
-        if is_full && revision.main != self.last.main {
+        let is_full =
+            self.pending_records.len() >= BATCH_RECORDS || self.pending_bytes >= BATCH_BYTES;
+        if is_full && revision.main != self.last_revision.main {
             self.write_batch()?;
         }
-        self.last = revision;
+        self.last_revision = revision;
         self.pending_bytes += key_value.len();
-        self.pending.push((revision, tombstone, EncodedKeyValue(key_value)));
+        self.pending_records.push((revision, tombstone, EncodedKeyValue(key_value)));
         Ok(())
     }
 
     fn write_batch(&mut self) -> Result<(), EngineError> {
-        let pending = std::mem::take(&mut self.pending);
+        let pending_records = std::mem::take(&mut self.pending_records);
         self.pending_bytes = 0;
-        let mut latest = self.latest_rows(&pending)?;
+        let mut latest = self.latest_rows(&pending_records)?;
         let mut batch =
             WriteBatch { rows: std::mem::take(&mut self.rows), ..WriteBatch::default() };
-        for (revision, tombstone, key_value) in pending {
+        for (revision, tombstone, key_value) in pending_records {
             let fields = encoding::fields(&key_value)?;
             let mut previous = Revision::NONE;
             if !fields.key.is_empty() {
@@ -133,17 +134,17 @@ impl Importer {
             self.bytes_added += record_bytes(&record);
             batch.put_revisions.push((revision, tombstone, record));
         }
-        let live = |row: Option<LatestRow>| row.filter(|row| !row.tombstone);
-        batch.latest = latest.into_iter().map(|(key, row)| (key, live(row))).collect();
+        let drop_tombstone = |row: Option<LatestRow>| row.filter(|row| !row.tombstone);
+        batch.latest = latest.into_iter().map(|(key, row)| (key, drop_tombstone(row))).collect();
         self.engine.write(batch)
     }
 
     fn latest_rows(
         &self,
-        pending: &[(Revision, bool, EncodedKeyValue)],
+        pending_records: &[(Revision, bool, EncodedKeyValue)],
     ) -> Result<BTreeMap<Bytes, Option<LatestRow>>, EngineError> {
-        let mut keys = Vec::with_capacity(pending.len());
-        for (_, _, key_value) in pending {
+        let mut keys = Vec::with_capacity(pending_records.len());
+        for (_, _, key_value) in pending_records {
             let key = encoding::key(key_value)?;
             if !key.is_empty() {
                 keys.push(key);
@@ -182,16 +183,17 @@ impl Importer {
     /// [`EngineError`] if `revisions` contradicts the records, or the engine fails. Discard the engine.
     pub fn finish(mut self, revisions: StoreRevisions) -> Result<SharedEngine, EngineError> {
         let StoreRevisions { revision, compact_revision, finished_compact_revision } = revisions;
-        if self.last.main > revision || compact_revision != self.compact_revision {
+        if self.last_revision.main > revision || compact_revision != self.compact_revision {
             return Err(EngineError::Storage(format!(
                 "the import is inconsistent: its last record has revision {}, but its header has revision \
                  {revision} and compact revision {compact_revision}",
-                self.last
+                self.last_revision
             )));
         }
         self.write_batch()?;
         let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
-        let gc_progress = GcProgress { finished: finished_compact_revision, bytes_removed: 0 };
+        let gc_progress =
+            GcProgress { finished_revision: finished_compact_revision, bytes_removed: 0 };
         let mut batch = WriteBatch::default();
         batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
         batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));

@@ -72,9 +72,10 @@ impl KeyCounts {
     /// counts are wrong.
     pub fn count_change(&self, changes: &mut BlockChanges, key: &Bytes, created: bool) -> bool {
         let (fence, count) = self.block_of(key);
-        let changed = changes.entry(fence.clone()).or_insert(Some(count));
-        *changed = changed.and_then(|count| count.checked_add_signed(if created { 1 } else { -1 }));
-        changed.is_some()
+        let new_count = changes.entry(fence.clone()).or_insert(Some(count));
+        *new_count =
+            new_count.and_then(|count| count.checked_add_signed(if created { 1 } else { -1 }));
+        new_count.is_some()
     }
 
     /// The diff from these blocks to those of `other`.
@@ -136,22 +137,22 @@ impl KeyCounts {
         };
         let bound = end.map_or(Bound::Unbounded, |end| Bound::Excluded(end.clone()));
         let mut sum = BlockSum::default();
-        let mut first = None;
-        let mut last = None;
+        let mut first_fence = None;
+        let mut last_fence = None;
         for (fence, count) in self.blocks.range((Bound::Included(start.clone()), bound)) {
-            first.get_or_insert(fence);
-            last = Some((fence, *count));
+            first_fence.get_or_insert(fence);
+            last_fence = Some((fence, *count));
             sum.full_block_keys += *count as i64;
         }
-        let (Some(first), Some((last, last_count))) = (first, last) else {
+        let (Some(first_fence), Some((last_fence, last_count))) = (first_fence, last_fence) else {
             return BlockSum { full_block_keys: 0, partial: vec![range.clone()] };
         };
-        if *first > start {
-            sum.partial.push(KeyRange { start, end: RangeEnd::Before(first.clone()) });
+        if *first_fence > start {
+            sum.partial.push(KeyRange { start, end: RangeEnd::Before(first_fence.clone()) });
         }
-        if self.fence_after(last) != end {
+        if self.fence_after(last_fence) != end {
             sum.full_block_keys -= last_count as i64;
-            sum.partial.push(KeyRange { start: last.clone(), end: range.end.clone() });
+            sum.partial.push(KeyRange { start: last_fence.clone(), end: range.end.clone() });
         }
         sum
     }
@@ -192,14 +193,15 @@ impl KeyCounts {
         for fence in small_fences.into_iter().rev() {
             let count = changes.get(&fence).copied().flatten().unwrap_or(0);
             let before = (Bound::Unbounded, Bound::Excluded(fence.clone()));
-            let (previous, stored) = self
+            let (previous, previous_count) = self
                 .blocks
                 .range(before)
                 .next_back()
                 .expect("the first fence is the empty key and is never merged");
-            let merged = changes.get(previous).copied().flatten().unwrap_or(*stored) + count;
-            if merged <= BLOCK_KEYS {
-                changes.insert(previous.clone(), Some(merged));
+            let merged_count =
+                changes.get(previous).copied().flatten().unwrap_or(*previous_count) + count;
+            if merged_count <= BLOCK_KEYS {
+                changes.insert(previous.clone(), Some(merged_count));
                 changes.insert(fence, None);
             }
         }
@@ -278,8 +280,8 @@ mod tests {
         assert_eq!(counts.blocks, BTreeMap::from([(Bytes::new(), 81)]), "50 + 31 + 0");
         let mut counts = self::counts(&[("m", 0)]);
         assert!(!counts.count_change(&mut BlockChanges::new(), &"x".into(), false));
-        let counted = self::counts(&[("", 3), ("d", 5)]);
-        counts.apply(counts.changes_to(&counted));
-        assert_eq!(counts.blocks, counted.blocks);
+        let rebuilt_counts = self::counts(&[("", 3), ("d", 5)]);
+        counts.apply(counts.changes_to(&rebuilt_counts));
+        assert_eq!(counts.blocks, rebuilt_counts.blocks);
     }
 }

@@ -249,7 +249,7 @@ impl Engine for MemoryEngine {
     fn write(&self, batch: WriteBatch) -> Result<(), EngineError> {
         let WriteBatch { latest, put_revisions, delete_revisions, rows: table_rows } = batch;
         let mut size_delta = 0;
-        let mut freed = Vec::new();
+        let mut freed_records = Vec::new();
         {
             let mut rows = self.rows.write();
             for (key, row) in latest {
@@ -260,14 +260,14 @@ impl Engine for MemoryEngine {
                 rows.revisions.insert(revision, (tombstone, record));
             }
             for revision in delete_revisions {
-                freed.extend(rows.delete_revision(revision));
+                freed_records.extend(rows.delete_revision(revision));
             }
             for (table, key, value) in table_rows {
                 size_delta += rows.set_row(table, key, value);
             }
         }
         // Drop the records outside the lock: freeing memory is the slowest part.
-        size_delta -= freed.iter().map(record_bytes).sum::<i64>();
+        size_delta -= freed_records.iter().map(record_bytes).sum::<i64>();
         self.bytes.fetch_add(size_delta, Ordering::Relaxed);
         Ok(())
     }
@@ -333,17 +333,19 @@ impl ReadView for MemoryView<'_> {
 
 impl Drop for MemoryView<'_> {
     fn drop(&mut self) {
-        let mut freed = Vec::new();
+        let mut freed_records = Vec::new();
         {
             let mut rows = self.engine.rows.write();
             rows.views.remove(&self.sequence);
-            let oldest = rows.views.first().copied().unwrap_or(u64::MAX);
+            let oldest_view = rows.views.first().copied().unwrap_or(u64::MAX);
             let Rows { deferred_deletes, revisions, .. } = &mut *rows;
-            for (revision, _) in deferred_deletes.extract_if(|_, last_view| *last_view < oldest) {
-                freed.extend(revisions.remove(&revision).map(|(_, record)| record));
+            for (revision, _) in
+                deferred_deletes.extract_if(|_, last_view| *last_view < oldest_view)
+            {
+                freed_records.extend(revisions.remove(&revision).map(|(_, record)| record));
             }
         }
-        let bytes = freed.iter().map(record_bytes).sum::<i64>();
+        let bytes = freed_records.iter().map(record_bytes).sum::<i64>();
         self.engine.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 }

@@ -69,14 +69,14 @@ type Generation = HashMap<u64, Entry, BuildHasherDefault<IdentityHasher>>;
 /// The 128-bit hash of a key.
 #[derive(Clone, Copy)]
 struct Fingerprint {
-    slot: u64,
-    check: u64,
+    hash_prefix: u64,
+    hash_suffix: u64,
 }
 
 #[derive(Clone, Copy)]
 struct Entry {
     /// The second half of the hash, which detects collisions on the first.
-    check: u64,
+    hash_suffix: u64,
     metadata: PackedMetadata,
 }
 
@@ -151,7 +151,7 @@ impl MetadataCache {
             return Some(packed.into());
         }
         let packed = lookup(&self.old, fingerprint)?;
-        self.old.remove(&fingerprint.slot);
+        self.old.remove(&fingerprint.hash_prefix);
         self.insert_young(fingerprint, packed);
         Some(packed.into())
     }
@@ -169,13 +169,13 @@ impl MetadataCache {
     }
 
     fn fingerprint(&self, key: &[u8]) -> Fingerprint {
-        let (slot, check) = self.hasher.hash(key).as_u64();
-        Fingerprint { slot, check }
+        let (hash_prefix, hash_suffix) = self.hasher.hash(key).as_u64();
+        Fingerprint { hash_prefix, hash_suffix }
     }
 
     fn insert_young(&mut self, fingerprint: Fingerprint, metadata: PackedMetadata) {
-        let Fingerprint { slot, check } = fingerprint;
-        self.young.insert(slot, Entry { check, metadata });
+        let Fingerprint { hash_prefix, hash_suffix } = fingerprint;
+        self.young.insert(hash_prefix, Entry { hash_suffix, metadata });
         if self.young.len() >= self.generation_entries_max {
             // Swapping reuses the allocations.
             std::mem::swap(&mut self.young, &mut self.old);
@@ -193,8 +193,8 @@ fn capacity_for(bytes: usize) -> usize {
 }
 
 fn lookup(generation: &Generation, fingerprint: Fingerprint) -> Option<PackedMetadata> {
-    let entry = generation.get(&fingerprint.slot)?;
-    (entry.check == fingerprint.check).then_some(entry.metadata)
+    let entry = generation.get(&fingerprint.hash_prefix)?;
+    (entry.hash_suffix == fingerprint.hash_suffix).then_some(entry.metadata)
 }
 
 #[cfg(test)]
@@ -241,8 +241,10 @@ mod tests {
     fn a_slot_collision_is_a_miss() {
         let mut cache = MetadataCache::new(1 << 20);
         cache.insert(b"a", metadata(1));
-        let Fingerprint { slot, check } = cache.fingerprint(b"a");
-        cache.young.insert(slot, Entry { check: !check, metadata: metadata(2).into() });
+        let Fingerprint { hash_prefix, hash_suffix } = cache.fingerprint(b"a");
+        cache
+            .young
+            .insert(hash_prefix, Entry { hash_suffix: !hash_suffix, metadata: metadata(2).into() });
         assert_eq!(cache.get(b"a"), None);
         assert!(!cache.contains(b"a"));
     }

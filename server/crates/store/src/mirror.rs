@@ -49,25 +49,26 @@ impl Applier {
         &mut self,
         batch: &MirrorBatch,
     ) -> Result<Result<Vec<(i64, Bytes)>, MirrorError>, EngineError> {
-        let mut applied = Vec::new();
+        let mut applied_revisions = Vec::new();
         for lease in &batch.granted_leases {
             // An error means that the lease already exists.
             let _ = self.execute_lease_grant(lease);
         }
         let changes = batch.events.iter().map(Change::decode);
         let changes = changes.collect::<Result<Vec<_>, _>>()?;
-        for revision in changes.chunk_by(|left, right| left.revision() == right.revision()) {
-            if revision[0].revision() <= self.revision() {
+        for txn_changes in changes.chunk_by(|left, right| left.revision() == right.revision()) {
+            if txn_changes[0].revision() <= self.revision() {
                 continue;
             }
-            let is_lease_expiry = match self.check_changes(revision)? {
+            let is_lease_expiry = match self.check_changes(txn_changes)? {
                 Ok(is_lease_expiry) => is_lease_expiry,
                 Err(error) => return Ok(Err(error)),
             };
-            self.replay(revision)?;
+            self.replay(txn_changes)?;
             self.op_counts.finish_command();
             if !is_lease_expiry {
-                applied.push((revision[0].revision(), revision[0].pair.key.clone()));
+                applied_revisions
+                    .push((txn_changes[0].revision(), txn_changes[0].pair.key.clone()));
             }
         }
         for id in &batch.revoked_leases {
@@ -83,7 +84,7 @@ impl Applier {
             // An error means that the revision is already compacted.
             let _ = self.execute_compaction(&CompactionRequest { revision, physical: false });
         }
-        Ok(Ok(applied))
+        Ok(Ok(applied_revisions))
     }
 
     /// Checks all changes of one revision against the local state, before any is written. Returns whether they only
@@ -113,8 +114,8 @@ impl Applier {
             let is_consistent = match (change.is_deletion, before) {
                 (true, (_, version)) => version > 0,
                 (false, (_, 0)) => pair.version == 1 && pair.create_revision == received,
-                (false, (created, version)) => {
-                    pair.version == version + 1 && pair.create_revision == created
+                (false, (create_revision, version)) => {
+                    pair.version == version + 1 && pair.create_revision == create_revision
                 }
             };
             if !is_consistent {

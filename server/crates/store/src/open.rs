@@ -40,7 +40,7 @@ pub fn open(engine: SharedEngine, options: StoreOptions) -> Result<(Applier, Rea
         counts: RwLock::new(counts),
         revision: AtomicI64::new(state.revision),
         compact_revision: AtomicI64::new(state.compact_revision),
-        finished_compact_revision: AtomicI64::new(gc_progress.finished),
+        finished_compact_revision: AtomicI64::new(gc_progress.finished_revision),
         last_deletion: AtomicI64::new(state.revision),
         preload_prev_kv: AtomicBool::new(false),
         bytes_added: AtomicI64::new(state.bytes_added),
@@ -64,24 +64,26 @@ fn check_state(
     state: &StoreState,
     gc_progress: &GcProgress,
 ) -> Result<(), EngineError> {
-    let mut unexpected = None;
+    let mut future_revision = None;
     let from = Revision::new(state.revision + 1, 0);
     let to = Revision::new(i64::MAX, i64::MAX);
     engine.scan_revisions(from, to, &mut |revision, _, _| {
-        unexpected = Some(revision);
+        future_revision = Some(revision);
         ControlFlow::Break(())
     })?;
     let corrupt = |what: String| Err(EngineError::Corrupt(format!("the store is damaged: {what}")));
-    if let Some(unexpected) = unexpected {
+    if let Some(future_revision) = future_revision {
         return corrupt(format!(
-            "the history contains revision {unexpected}, but the current revision is {}",
+            "the history contains revision {future_revision}, but the current revision is {}",
             state.revision
         ));
     }
-    if state.compact_revision > state.revision || gc_progress.finished > state.compact_revision {
+    if state.compact_revision > state.revision
+        || gc_progress.finished_revision > state.compact_revision
+    {
         return corrupt(format!(
             "inconsistent revisions: compact revision {}, finished compaction {}, current revision {}",
-            state.compact_revision, gc_progress.finished, state.revision
+            state.compact_revision, gc_progress.finished_revision, state.revision
         ));
     }
     Ok(())

@@ -83,7 +83,7 @@ impl Overlay {
         for ((_, key), value) in self
             .rows
             .range(from..)
-            .take_while(|((other, key), _)| *other == table && key.starts_with(prefix))
+            .take_while(|((row_table, key), _)| *row_table == table && key.starts_with(prefix))
         {
             match value {
                 Some(value) => merged.insert(key.clone(), value.clone()),
@@ -119,8 +119,8 @@ impl Overlay {
     ) -> impl Iterator<Item = (&'a Bytes, &'a Bytes)> + use<'a> {
         self.rows
             .range((table, Bytes::copy_from_slice(lower))..)
-            .take_while(move |((other, key), _)| {
-                *other == table && upper.is_none_or(|upper| key[..] < *upper)
+            .take_while(move |((row_table, key), _)| {
+                *row_table == table && upper.is_none_or(|upper| key[..] < *upper)
             })
             .filter_map(|((_, key), value)| Some((key, value.as_ref()?)))
     }
@@ -178,10 +178,12 @@ fn merge<'a, T>(
     let mut newer = newer.peekable();
     let mut flow = ControlFlow::Continue(());
     let mut visit_up_to = |key: &[u8], row: T| {
-        while let Some((other, row)) = newer.next_if(|(other, _)| direction.precedes(other, key)) {
-            visit(other, row)?;
+        while let Some((newer_key, row)) =
+            newer.next_if(|(newer_key, _)| direction.precedes(newer_key, key))
+        {
+            visit(newer_key, row)?;
         }
-        visit(key, newer.next_if(|(other, _)| *other == key).map_or(row, |(_, row)| row))
+        visit(key, newer.next_if(|(newer_key, _)| *newer_key == key).map_or(row, |(_, row)| row))
     };
     scan(&mut |key, row| {
         flow = visit_up_to(key, row);
@@ -248,12 +250,12 @@ impl View for Overlay {
     }
 
     fn seek_versions(&self, keys: &[Bytes]) -> Result<Vec<Option<Row>>, EngineError> {
-        let first = |(key, committed): (&Bytes, Option<Row>)| {
+        let earliest_row = |(key, committed): (&Bytes, Option<Row>)| {
             let uncommitted = self.index_rows(Table::Versions, key, None).next();
             let uncommitted = uncommitted.map(|(key, value)| (key.clone(), value.clone()));
             committed.into_iter().chain(uncommitted).min()
         };
-        Ok(keys.iter().zip(self.shared.seek_versions(keys)?).map(first).collect())
+        Ok(keys.iter().zip(self.shared.seek_versions(keys)?).map(earliest_row).collect())
     }
 
     fn revisions(

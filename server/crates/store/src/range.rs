@@ -134,8 +134,8 @@ impl<V: View> Query<'_, V> {
     fn collect(&self, direction: Direction, stop_at_limit: bool) -> Result<RangeResult, ScanError> {
         let Self { view, request, range, revision, needed, limit } = *self;
         let mut result = RangeResult::default();
-        let expected = if stop_at_limit { limit.saturating_add(1) } else { 0 };
-        scan_live(view, range, direction, revision, needed, expected, &mut |live| {
+        let expected_keys = if stop_at_limit { limit.saturating_add(1) } else { 0 };
+        scan_live(view, range, direction, revision, needed, expected_keys, &mut |live| {
             result.count += 1;
             if !passes_filters(&live, request) {
                 return ControlFlow::Continue(());
@@ -175,20 +175,20 @@ impl<V: View> Query<'_, V> {
     fn sort_then_limit(&self, sort_direction: Direction) -> Result<RangeResult, ScanError> {
         let Self { view, request, range, revision, needed, limit } = *self;
         let mut count = 0;
-        let mut matched = 0;
+        let mut match_count = 0;
         let mut top_k = BinaryHeap::new();
         scan_live(view, range, Direction::Forward, revision, needed, 0, &mut |live| {
             count += 1;
             if passes_filters(&live, request) {
-                top_k.push(SortEntry::new(live, matched, sort_direction, request));
-                matched += 1;
+                top_k.push(SortEntry::new(live, match_count, sort_direction, request));
+                match_count += 1;
                 if limit > 0 && top_k.len() > limit {
                     top_k.pop();
                 }
             }
             ControlFlow::Continue(())
         })?;
-        Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && matched > limit, count))
+        Ok(RangeResult::sorted(top_k.into_sorted_vec(), limit > 0 && match_count > limit, count))
     }
 }
 

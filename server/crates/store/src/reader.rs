@@ -90,7 +90,7 @@ pub struct RangeCursor {
     /// The part of the range that is still unread, pinned to the stream's revision.
     request: RangeRequest,
     current: i64,
-    streamed: i64,
+    streamed_keys: i64,
     /// The client's limit, or 0 for none.
     limit: i64,
 }
@@ -212,7 +212,7 @@ impl Reader {
             reader: self.clone(),
             request: RangeRequest { revision, ..request.clone() },
             current,
-            streamed: 0,
+            streamed_keys: 0,
             limit: request.limit.max(0),
         })
     }
@@ -362,7 +362,7 @@ impl Reader {
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
         for _ in 0..ATTEMPTS_MAX {
-            let finished = self.finished_compact_revision();
+            let finished_revision = self.finished_compact_revision();
             let compact_revision = self.compact_revision();
             let current = self.revision();
             resolve_revision(revision, current, compact_revision)?;
@@ -370,7 +370,8 @@ impl Reader {
             let hash_revision = if revision == 0 { current } else { revision };
             let engine = &*self.shared.engine;
             let purpose = hash::HashPurpose::HashKv;
-            let hash = hash::hash_at(engine, hash_revision, compact_revision, finished, purpose)?;
+            let hash =
+                hash::hash_at(engine, hash_revision, compact_revision, finished_revision, purpose)?;
             if self.compact_revision() == compact_revision {
                 return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
             }
@@ -384,9 +385,9 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
-        let finished = self.finished_compact_revision();
+        let finished_revision = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
-        hash::hash_at(&*self.shared.engine, revision, previous, finished, purpose)
+        hash::hash_at(&*self.shared.engine, revision, previous, finished_revision, purpose)
     }
 
     /// Hashes everything that clients can change. Stable across restarts.
@@ -581,18 +582,18 @@ impl Reader {
             return count_live(view, range, revision);
         }
         // Read the counts and their revision under one lock.
-        let (sum, counts_revision, change) = {
+        let (sum, counts_revision, key_delta) = {
             let counts = self.shared.counts.read();
             let sum = counts.sum(range);
             let changes_max = (sum.full_block_keys as usize).saturating_mul(CHANGES_PER_KEY);
-            let change =
+            let key_delta =
                 counts.recent_changes.net_change(range, revision, counts.revision, changes_max);
-            (sum, counts.revision, change)
+            (sum, counts.revision, key_delta)
         };
-        let Some(change) = change.filter(|_| sum.full_block_keys > 0) else {
+        let Some(key_delta) = key_delta.filter(|_| sum.full_block_keys > 0) else {
             return count_live(view, range, revision);
         };
-        let mut count = sum.full_block_keys - change;
+        let mut count = sum.full_block_keys - key_delta;
         for partial in &sum.partial {
             count += count_live(view, partial, counts_revision)?;
         }
@@ -687,7 +688,7 @@ impl RangeCursor {
         }
         let limit_left = match self.limit {
             0 => i64::MAX,
-            limit => limit - self.streamed,
+            limit => limit - self.streamed_keys,
         };
         self.reader.shared.counters.count_ranges(1);
         let chunk_limit = i64::try_from(limit_keys.max(1)).unwrap_or(i64::MAX);
@@ -695,15 +696,15 @@ impl RangeCursor {
         let (result, remaining) = self.reader.read_at(self.request.revision, |_, revision| {
             self.read_chunk(revision, chunk_limit >= limit_left)
         })?;
-        self.streamed += result.key_values.len() as i64;
-        let done = !result.more || self.streamed == self.limit;
+        self.streamed_keys += result.key_values.len() as i64;
+        let done = !result.more || self.streamed_keys == self.limit;
         if !done {
             self.request.key = next_key(&result)?.unwrap_or_default();
         }
         Ok(RangeChunk {
             done,
             more: done && result.more,
-            count: if done { self.streamed + remaining } else { 0 },
+            count: if done { self.streamed_keys + remaining } else { 0 },
             revision: if done { current } else { 0 },
             kvs: result.key_values,
         })
@@ -777,11 +778,11 @@ fn none_if_over_budget<T>(result: Result<T, AttemptError>) -> Result<Option<T>, 
     }
 }
 
-fn resolve_revision(requested: i64, current: i64, compacted: i64) -> Result<i64, EtcdError> {
+fn resolve_revision(requested: i64, current: i64, compact_revision: i64) -> Result<i64, EtcdError> {
     match requested {
         ..=0 => Ok(current),
         requested if requested > current => Err(EtcdError::FutureRev),
-        requested if requested < compacted => Err(EtcdError::Compacted),
+        requested if requested < compact_revision => Err(EtcdError::Compacted),
         requested => Ok(requested),
     }
 }

@@ -50,7 +50,7 @@ struct ReferenceModel {
     live: BTreeMap<Bytes, KeyValue>,
     revision: i64,
     /// The compact revision, or -1 if the store was never compacted.
-    compacted: i64,
+    compact_revision: i64,
     /// Lease id → granted and remaining TTL.
     leases: BTreeMap<i64, (i64, i64)>,
 }
@@ -78,7 +78,7 @@ impl ReferenceModel {
             records: Vec::new(),
             live: BTreeMap::new(),
             revision: 1,
-            compacted: -1,
+            compact_revision: -1,
             leases: BTreeMap::new(),
         }
     }
@@ -97,11 +97,12 @@ impl ReferenceModel {
 
     /// The previous pair that a watcher with `prev_kv` receives when `key` changes at the revision `main`.
     fn previous_pair(&self, key: &Bytes, main: i64) -> Option<KeyValue> {
-        if main <= self.compacted {
+        if main <= self.compact_revision {
             return None;
         }
-        let older = |record: &&ModelRecord| record.revision.0 < main && record.pair.key == *key;
-        let newest = self.records.iter().rev().find(older)?;
+        let is_older_version =
+            |record: &&ModelRecord| record.revision.0 < main && record.pair.key == *key;
+        let newest = self.records.iter().rev().find(is_older_version)?;
         (!newest.tombstone).then(|| newest.pair.clone())
     }
 
@@ -174,7 +175,7 @@ impl ReferenceModel {
         if request.revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
-        if request.revision > 0 && request.revision < self.compacted {
+        if request.revision > 0 && request.revision < self.compact_revision {
             return Err(EtcdError::Compacted);
         }
         Ok(self.range_unchecked(self.revision, request))
@@ -193,7 +194,7 @@ impl ReferenceModel {
 
     /// Computes HashKV as etcd does: over its database, filtered by the set of revisions that `treeIndex.Keep` returns.
     fn hash_kv(&self, revision: i64) -> Result<u32, EtcdError> {
-        if revision > 0 && revision < self.compacted {
+        if revision > 0 && revision < self.compact_revision {
             return Err(EtcdError::Compacted);
         }
         if revision > self.revision {
@@ -215,11 +216,11 @@ impl ReferenceModel {
         let mut bytes = b"key".to_vec();
         for record in &self.records {
             let (main, sub) = record.revision;
-            let below = main <= self.compacted;
+            let is_compacted = main <= self.compact_revision;
             let is_kept = keep.contains(&record.revision);
             if main > at
-                || below && !keep.is_empty() && !is_kept
-                || main == self.compacted && record.tombstone
+                || is_compacted && !keep.is_empty() && !is_kept
+                || main == self.compact_revision && record.tombstone
             {
                 continue;
             }
@@ -247,13 +248,13 @@ impl ReferenceModel {
     }
 
     fn compact(&mut self, revision: i64) -> Result<(), EtcdError> {
-        if revision <= self.compacted {
+        if revision <= self.compact_revision {
             return Err(EtcdError::Compacted);
         }
         if revision > self.revision {
             return Err(EtcdError::FutureRev);
         }
-        self.compacted = revision;
+        self.compact_revision = revision;
         // The newest record of each key at or below the revision stays, unless it is a deletion
         // from before the revision.
         let mut newest = BTreeMap::new();
@@ -412,7 +413,7 @@ impl ReferenceModel {
                     if range.revision > self.revision {
                         return Err(EtcdError::FutureRev);
                     }
-                    if range.revision < self.compacted {
+                    if range.revision < self.compact_revision {
                         return Err(EtcdError::Compacted);
                     }
                 }
@@ -459,13 +460,13 @@ enum ResolvedOp {
 fn resolve(before: &BTreeMap<Bytes, KeyValue>, txn: &TxnRequest) -> ResolvedTxn {
     let succeeded = txn.compare.iter().all(|compare| compare_holds(before, compare));
     let ops = if succeeded { &txn.success } else { &txn.failure };
-    let resolved = |op: &RequestOp| match op.request.clone().expect("an operation is set") {
+    let resolve_op = |op: &RequestOp| match op.request.clone().expect("an operation is set") {
         OpRequest::RequestRange(range) => ResolvedOp::Range(range),
         OpRequest::RequestPut(put) => ResolvedOp::Put(put),
         OpRequest::RequestDeleteRange(delete) => ResolvedOp::Delete(delete),
         OpRequest::RequestTxn(nested) => ResolvedOp::Txn(resolve(before, &nested)),
     };
-    ResolvedTxn { succeeded, ops: ops.iter().map(resolved).collect() }
+    ResolvedTxn { succeeded, ops: ops.iter().map(resolve_op).collect() }
 }
 
 fn compare_holds(before: &BTreeMap<Bytes, KeyValue>, compare: &Compare) -> bool {
@@ -502,11 +503,11 @@ fn compare_holds_for_pair(pair: &KeyValue, compare: &Compare) -> bool {
 }
 
 fn in_range(live: &BTreeMap<Bytes, KeyValue>, key: &Bytes, range_end: &Bytes) -> Vec<KeyValue> {
-    let inside = |candidate: &Bytes| match &range_end[..] {
+    let is_in_range = |candidate: &Bytes| match &range_end[..] {
         b"" => candidate == key,
         b"\0" => candidate >= key,
         _ => candidate >= key && candidate < range_end,
     };
-    let matching = live.iter().filter(|(candidate, _)| inside(candidate));
+    let matching = live.iter().filter(|(candidate, _)| is_in_range(candidate));
     matching.map(|(_, pair)| pair.clone()).collect()
 }

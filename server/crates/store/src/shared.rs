@@ -67,7 +67,7 @@ pub(crate) struct StoreState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GcProgress {
     /// The revision of the last physically finished compaction.
-    pub finished: i64,
+    pub finished_revision: i64,
     /// The cumulative size of all garbage-collected records.
     pub bytes_removed: i64,
 }
@@ -130,17 +130,17 @@ impl StoreState {
 impl GcProgress {
     /// The state of a store that was never compacted.
     pub fn new() -> Self {
-        Self { finished: NEVER_COMPACTED, bytes_removed: 0 }
+        Self { finished_revision: NEVER_COMPACTED, bytes_removed: 0 }
     }
 
     pub fn encode(&self) -> Bytes {
-        let Self { finished, bytes_removed } = *self;
-        encode_varints(&[finished, bytes_removed])
+        let Self { finished_revision, bytes_removed } = *self;
+        encode_varints(&[finished_revision, bytes_removed])
     }
 
     pub fn decode(stored: &[u8]) -> Result<Self, RecordError> {
-        let [finished, bytes_removed] = decode_varints("GC progress row", stored)?;
-        Ok(Self { finished, bytes_removed })
+        let [finished_revision, bytes_removed] = decode_varints("GC progress row", stored)?;
+        Ok(Self { finished_revision, bytes_removed })
     }
 }
 

@@ -55,8 +55,12 @@ pub(crate) fn write(
     std::fs::create_dir_all(directory).map_err(io_error("create", directory))?;
     let path = directory.join(FILE_NAME);
     let file = File::create(&path).map_err(io_error("create", &path))?;
-    let mut frames =
-        FrameWriter { out: BufWriter::new(file), path: &path, payload: Vec::new(), unsynced: 0 };
+    let mut frames = FrameWriter {
+        out: BufWriter::new(file),
+        path: &path,
+        payload: Vec::new(),
+        unsynced_frames: 0,
+    };
     frames.write_all(MAGIC)?;
 
     let mut entries = Vec::new();
@@ -234,7 +238,7 @@ struct FrameWriter<'a> {
     out: BufWriter<File>,
     path: &'a PathBuf,
     payload: Vec<u8>,
-    unsynced: u32,
+    unsynced_frames: u32,
 }
 
 impl FrameWriter<'_> {
@@ -259,9 +263,9 @@ impl FrameWriter<'_> {
         self.write_all(&(payload.len() as u32).to_le_bytes())?;
         self.write_all(&crc32c::crc32c(&payload).to_le_bytes())?;
         self.write_all(&payload)?;
-        self.unsynced += 1;
-        if self.unsynced == FRAMES_PER_SYNC {
-            self.unsynced = 0;
+        self.unsynced_frames += 1;
+        if self.unsynced_frames == FRAMES_PER_SYNC {
+            self.unsynced_frames = 0;
             self.out.flush().map_err(io_error("write", self.path))?;
             let file = self.out.get_ref();
             file.sync_data().map_err(io_error("sync", self.path))?;

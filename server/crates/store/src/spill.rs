@@ -49,10 +49,10 @@ pub(crate) fn add(batch: &mut WriteBatch, key: Bytes, live: Metadata, revision: 
 /// The revision of a key's spilled deletion, if it has one.
 pub(crate) fn find(
     engine: &dyn Engine,
-    committed: i64,
+    committed_revision: i64,
     key: &[u8],
 ) -> Result<Option<Revision>, EngineError> {
-    let lower = history_index::first_after(key, committed);
+    let lower = history_index::first_after(key, committed_revision);
     let upper = history_index::first_after(key, i64::MAX);
     let mut found = None;
     engine.scan_range(
@@ -87,13 +87,13 @@ pub(crate) fn scan(
 }
 
 /// Undoes all spilled deletions. Each is undone atomically, so this can resume after another crash.
-pub(crate) fn roll_back(engine: &dyn Engine, committed: i64) -> Result<(), EngineError> {
+pub(crate) fn roll_back(engine: &dyn Engine, committed_revision: i64) -> Result<(), EngineError> {
     if engine.get_row(Table::Meta, &SPILLED_ROW)?.is_none() {
         return Ok(());
     }
     let mut batch = WriteBatch::default();
     let mut bytes = 0;
-    scan(engine, committed, i64::MAX, |key, deletion, revision| {
+    scan(engine, committed_revision, i64::MAX, |key, deletion, revision| {
         let Some((false, RevisionRecord { previous, key_value })) =
             engine.get_revision(revision)?
         else {

@@ -66,12 +66,12 @@ pub(crate) fn choose_path(
 pub(crate) fn check_range(
     request: &RangeRequest,
     current: i64,
-    compacted: i64,
+    compact_revision: i64,
 ) -> Result<(), EtcdError> {
     match request.revision {
         0 => Ok(()),
         revision if revision > current => Err(EtcdError::FutureRev),
-        revision if revision < compacted => Err(EtcdError::Compacted),
+        revision if revision < compact_revision => Err(EtcdError::Compacted),
         _ => Ok(()),
     }
 }

@@ -318,18 +318,19 @@ mod tests {
     #[test]
     fn error_precedence_matches_etcd() {
         let empty_compare = Compare::default();
-        let many = TxnRequest { compare: vec![empty_compare.clone(); 3], ..TxnRequest::default() };
-        assert_eq!(txn(&many, 2), Err(EtcdError::TooManyOps));
-        assert_eq!(txn(&many, 3), Err(EtcdError::EmptyKey));
+        let three_compares =
+            TxnRequest { compare: vec![empty_compare.clone(); 3], ..TxnRequest::default() };
+        assert_eq!(txn(&three_compares, 2), Err(EtcdError::TooManyOps));
+        assert_eq!(txn(&three_compares, 3), Err(EtcdError::EmptyKey));
         let no_request = TxnRequest {
             success: vec![put_op("a"), put_op("a"), RequestOp { request: None }],
             ..TxnRequest::default()
         };
         assert_eq!(txn(&no_request, 3), Err(EtcdError::KeyNotFound));
         // The nested transaction's limit is 3 - 2 = 1.
-        let two = || vec![put_op("a"), put_op("b")];
+        let two_puts = || vec![put_op("a"), put_op("b")];
         let outer = TxnRequest {
-            success: vec![nested(two(), vec![]), put_op("c")],
+            success: vec![nested(two_puts(), vec![]), put_op("c")],
             ..TxnRequest::default()
         };
         assert_eq!(txn(&outer, 3), Err(EtcdError::TooManyOps));

@@ -246,7 +246,7 @@ pub(crate) fn scan_live(
     direction: Direction,
     revision: i64,
     needed: NeededData,
-    expected: usize,
+    expected_keys: usize,
     visit: &mut dyn FnMut(LiveKey) -> ControlFlow<()>,
 ) -> Result<(), ScanError> {
     if range.is_single() {
@@ -255,9 +255,9 @@ pub(crate) fn scan_live(
         }
         return Ok(());
     }
-    let chunk_keys = match expected {
+    let chunk_keys = match expected_keys {
         0 => SCAN_CHUNK_KEYS,
-        expected => expected.min(SCAN_CHUNK_KEYS),
+        expected_keys => expected_keys.min(SCAN_CHUNK_KEYS),
     };
     let mut rest = Some(range.clone());
     while let Some(range) = rest.take() {
@@ -278,13 +278,13 @@ pub(crate) fn scan_live(
             ControlFlow::Break(())
         })?;
         let mut latest = rows.into_iter().map(|(key, row)| (&keys[key], row)).peekable();
-        let mut unsearched = view.deletion_span(chunk_range, revision);
+        let mut deletion_range = view.deletion_span(chunk_range, revision);
         loop {
             let mut deleted = Vec::new();
-            if let Some(range) = unsearched.take() {
+            if let Some(range) = deletion_range.take() {
                 deleted = deleted_since(view, &range, direction, revision, chunk_keys)?;
                 let last = deleted.get(chunk_keys - 1);
-                unsearched = last.map(|(key, _)| split_after(&range, direction, key).1);
+                deletion_range = last.map(|(key, _)| split_after(&range, direction, key).1);
             }
             let mut merged = Vec::with_capacity(latest.len() + deleted.len());
             for (key, row) in &deleted {
@@ -297,14 +297,14 @@ pub(crate) fn scan_live(
                 latest.next_if(|(candidate, _)| *candidate == &key[..]);
                 merged.push((&key[..], row.clone()));
             }
-            if unsearched.is_none() {
+            if deletion_range.is_none() {
                 latest.by_ref().for_each(|row| merged.push(row));
             }
             let live = resolve(view, merged, revision, needed)?;
             if live.into_iter().try_for_each(&mut *visit).is_break() {
                 return Ok(());
             }
-            if unsearched.is_none() {
+            if deletion_range.is_none() {
                 break;
             }
         }

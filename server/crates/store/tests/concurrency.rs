@@ -58,7 +58,7 @@ fn write(applier: &mut Applier) {
     applier.commit().expect("the engine works");
 }
 
-fn read(reader: &Reader, round: i64) {
+fn check_read(reader: &Reader, round: i64) {
     let limit = [0, 1, 100][(round % 3) as usize];
     let is_historical = round % 2 == 1;
     let revision = if is_historical { (reader.revision() - round % 30).max(2) } else { 0 };
@@ -91,8 +91,9 @@ fn reads_are_consistent_during_writes_and_compaction() {
     let engine = Arc::new(MemoryEngine::new());
     let (mut applier, reader) =
         open(engine, StoreOptions::default()).expect("an empty store opens");
-    let all = TxnRequest { success: (0..LIVE_KEYS).map(put_op).collect(), ..TxnRequest::default() };
-    execute(&mut applier, Request::Txn(all));
+    let initial_puts =
+        TxnRequest { success: (0..LIVE_KEYS).map(put_op).collect(), ..TxnRequest::default() };
+    execute(&mut applier, Request::Txn(initial_puts));
     applier.commit().expect("the engine works");
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -101,7 +102,7 @@ fn reads_are_consistent_during_writes_and_compaction() {
             scope.spawn(move || {
                 let mut round = first;
                 loop {
-                    read(&reader, round);
+                    check_read(&reader, round);
                     round += 1;
                     if done.load(Ordering::Acquire) {
                         break;
@@ -123,6 +124,6 @@ fn reads_are_consistent_during_writes_and_compaction() {
         done.store(true, Ordering::Release);
         result.expect("the writer does not panic");
     });
-    read(&reader, 0);
+    check_read(&reader, 0);
     reader.hash_kv(0).expect("read succeeds");
 }

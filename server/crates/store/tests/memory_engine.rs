@@ -99,8 +99,8 @@ fn a_checkpoint_is_consistent_despite_concurrent_writes() {
             reader.hash_kv(revision).expect("hash")
         };
         assert_eq!(actual.hash, expected.hash);
-        let live = restored.hash_kv(0).expect("hash");
-        assert!(live.revision == revision || live.revision == revision + 1);
+        let latest_hash = restored.hash_kv(0).expect("hash");
+        assert!(latest_hash.revision == revision || latest_hash.revision == revision + 1);
     }
 }
 

@@ -36,7 +36,7 @@ static SAMPLES: Mutex<Option<Samples>> = Mutex::new(None);
 
 thread_local! {
     static BYTES_UNTIL_SAMPLE: Cell<u64> = const { Cell::new(SAMPLE_BYTES) };
-    static RANDOM: Cell<u64> = const { Cell::new(0) };
+    static RNG_STATE: Cell<u64> = const { Cell::new(0) };
     /// Reentrancy guard: set while the thread is working on the samples.
     static IN_PROFILER: Cell<bool> = const { Cell::new(false) };
 }
@@ -134,7 +134,7 @@ impl Weight {
     }
 }
 
-fn slot(address: usize) -> &'static AtomicU8 {
+fn filter_counter(address: usize) -> &'static AtomicU8 {
     // Fibonacci hashing, because aligned addresses share their low bits.
     let hash = (address as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     &FILTER[(hash >> 32) as usize % FILTER_SLOTS]
@@ -161,7 +161,7 @@ fn on_alloc(address: *mut u8, size: usize) {
 
 /// Bytes until the next sample. Exponentially distributed, to avoid aliasing with periodic allocations.
 fn next_interval() -> u64 {
-    let random = RANDOM.try_with(|random| {
+    let random = RNG_STATE.try_with(|random| {
         let mut state = random.get();
         if state == 0 {
             // Seed from the thread-local's address, which differs per thread. The seed must not be zero.
@@ -181,12 +181,13 @@ fn next_interval() -> u64 {
 
 /// Runs `work` without sampling its allocations. A nested call returns `None` without running it.
 fn without_sampling<R>(work: impl FnOnce() -> R) -> Option<R> {
-    let is_reentrant = IN_PROFILER.try_with(|busy| busy.replace(true)).unwrap_or(true);
+    let is_reentrant =
+        IN_PROFILER.try_with(|in_profiler| in_profiler.replace(true)).unwrap_or(true);
     if is_reentrant {
         return None;
     }
     let result = work();
-    let _ = IN_PROFILER.try_with(|busy| busy.set(false));
+    let _ = IN_PROFILER.try_with(|in_profiler| in_profiler.set(false));
     Some(result)
 }
 
@@ -218,7 +219,7 @@ fn sample(address: usize, size: u64) {
 
 #[inline]
 fn on_free(address: *mut u8) {
-    if slot(address as usize).load(Ordering::Relaxed) != 0 {
+    if filter_counter(address as usize).load(Ordering::Relaxed) != 0 {
         with_samples(|samples| samples.record_free(address as usize));
     }
 }
@@ -243,8 +244,9 @@ impl Samples {
         total.live.add(1.0, weight(size));
         self.live.insert(address, (size, stack_id));
         // A saturated count stays saturated.
-        let _ = slot(address)
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
+        let _ =
+            filter_counter(address)
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_add(1));
     }
 
     fn record_free(&mut self, address: usize) {
@@ -252,9 +254,10 @@ impl Samples {
             return;
         };
         self.totals[stack_id].live.add(-1.0, weight(size));
-        let _ = slot(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-            (count != u8::MAX).then_some(count.saturating_sub(1))
-        });
+        let _ =
+            filter_counter(address).fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+                (count != u8::MAX).then_some(count.saturating_sub(1))
+            });
     }
 }
 
@@ -288,11 +291,11 @@ pub fn heap_profile(view: View) -> Option<Vec<u8>> {
     ];
     let period_type = kind("space", "bytes");
     let (allocated_type, live_type) = (sample_types[1].kind, sample_types[3].kind);
-    let empty: Box<[usize]> = Box::default();
+    let empty_stack: Box<[usize]> = Box::default();
     let samples = stack_ids
         .iter()
         .map(|(frames, stack_id)| (frames, totals[*stack_id]))
-        .chain(totals.first().map(|overflow| (&empty, *overflow)))
+        .chain(totals.first().map(|overflow| (&empty_stack, *overflow)))
         .filter(|(_, total)| total.allocated.count > 0.0)
         .map(|(frames, total)| messages::Sample {
             locations: locations(&mut tables, frames),

@@ -344,12 +344,12 @@ impl ZapLayer {
         if metadata.target().starts_with(OWN_TARGET_PREFIX) {
             return level >= self.sink.threshold;
         }
-        let demoted = match level {
+        let filter_level = match level {
             Level::Debug => return false,
             Level::Info => Level::Debug,
             _ => level,
         };
-        demoted >= self.sink.threshold
+        filter_level >= self.sink.threshold
     }
 }
 

@@ -92,7 +92,7 @@ impl RotatingFile {
         if let Some(directory) = path.parent() {
             fs::create_dir_all(directory)?;
         }
-        let rotating = Self {
+        let log_file = Self {
             current: Mutex::new(ActiveFile::open(path)?),
             files: Arc::new(LogFiles {
                 path: path.to_owned(),
@@ -100,8 +100,8 @@ impl RotatingFile {
                 cleanup_lock: Mutex::new(()),
             }),
         };
-        rotating.files.spawn_cleanup();
-        Ok(rotating)
+        log_file.files.spawn_cleanup();
+        Ok(log_file)
     }
 
     /// Appends a line, which is never split between two files.

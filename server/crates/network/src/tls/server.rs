@@ -184,8 +184,8 @@ impl ServerTls {
         };
         let mut reason = None;
         if let (true, Some(address)) = (self.verifies_sans, remote.address) {
-            let checked = addresses::check(&certificate, address.ip()).await;
-            reason = checked.err().map(|error| error.to_string());
+            let san_check = addresses::check(&certificate, address.ip()).await;
+            reason = san_check.err().map(|error| error.to_string());
         }
         if let (None, Some(revocations)) = (&reason, &self.revocations) {
             reason = revocations.check(chain).err().map(|error| error.to_string());

@@ -78,8 +78,8 @@ impl Verifier {
             Roots::None
         } else if let Some(path) = &settings.trusted_ca_file {
             let parse = |contents: &[Vec<u8>]| Ok(TrustStore::from_pem(&contents[0])?);
-            let watched = WatchedFiles::open(vec![path.clone()], parse);
-            Roots::File(watched.map_err(|error| match error {
+            let ca_file = WatchedFiles::open(vec![path.clone()], parse);
+            Roots::File(ca_file.map_err(|error| match error {
                 TlsError::Unreadable(_) if !path.is_dir() => error,
                 _ => TlsError::Settings(format!("{}: {error}", path.display())),
             })?)
@@ -116,7 +116,7 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<Certificate, VerifyError> {
         match &self.roots {
-            Roots::File(watched) => watched.get().verify(leaf, intermediates, usage, now),
+            Roots::File(ca_file) => ca_file.get().verify(leaf, intermediates, usage, now),
             Roots::System(roots) => roots.verify(leaf, intermediates, usage, now),
             Roots::None => {
                 Certificate::from_der(leaf).map_err(|error| VerifyError::Invalid(error.to_string()))
@@ -131,15 +131,15 @@ impl AllowedNames {
             ([], []) => Ok(Self::All),
             (names, []) => Ok(Self::CommonNames(names.to_vec())),
             ([], names) => Ok(Self::HostNames(names.to_vec())),
-            (common, hosts) => {
-                let quoted = |names: &[String]| {
+            (common_names, hosts) => {
+                let quote_list = |names: &[String]| {
                     let names: Vec<_> = names.iter().map(|name| format!("{name:?}")).collect();
                     format!("[{}]", names.join(" "))
                 };
                 Err(TlsError::Settings(format!(
                     "AllowedCNs and AllowedHostnames are mutually exclusive (cns={}, hostnames={})",
-                    quoted(common),
-                    quoted(hosts)
+                    quote_list(common_names),
+                    quote_list(hosts)
                 )))
             }
         }
@@ -201,18 +201,18 @@ impl ClientCertVerifier for Verifier {
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12(message, certificate, signed)
+        verify_tls12(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
         certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
+        signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13(message, certificate, signed)
+        verify_tls13(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -29,7 +29,7 @@ pub fn with_seeds(count: u64, test: impl Fn(&mut StdRng)) {
 }
 
 /// Submits a request and waits for its completion.
-pub fn complete(request: impl FnOnce(Completion)) -> io::Result<()> {
+pub fn submit_and_wait(request: impl FnOnce(Completion)) -> io::Result<()> {
     let (sender, receiver) = mpsc::channel();
     request(Box::new(move |result| {
         sender.send(result).unwrap();
@@ -82,7 +82,7 @@ impl Model {
         }
     }
 
-    pub fn next(&self) -> u64 {
+    pub fn next_index(&self) -> u64 {
         self.last.map_or(0, |last| last.index.0 + 1)
     }
 
@@ -115,7 +115,7 @@ impl Model {
     /// Compares a random read of the log with the model.
     pub fn check_read(&self, log: &RaftLog, random: &mut StdRng) {
         let first = self.first_index();
-        let from = random.random_range(first.saturating_sub(2)..=self.next() + 2);
+        let from = random.random_range(first.saturating_sub(2)..=self.next_index() + 2);
         let to = from + random.random_range(0..20);
         let max_bytes = random.random_range(0..3000);
         let result = log.read(LogIndex(from), LogIndex(to), max_bytes);
@@ -123,7 +123,7 @@ impl Model {
             assert_eq!(result.unwrap(), []);
         } else if from < first {
             assert!(matches!(result, Err(LogError::Purged { .. })), "{result:?}");
-        } else if from >= self.next() {
+        } else if from >= self.next_index() {
             assert!(matches!(result, Err(LogError::Missing { .. })), "{result:?}");
         } else {
             let mut expected = Vec::new();
@@ -180,7 +180,7 @@ impl Driver {
         })
     }
 
-    pub fn request(&mut self, log: &RaftLog, random: &mut StdRng) {
+    pub fn send_random_request(&mut self, log: &RaftLog, random: &mut StdRng) {
         match random.random_range(0..100) {
             0..60 => self.append(log, random),
             60..70 => self.vote(log, random),
@@ -201,7 +201,7 @@ impl Driver {
             1..5 => 2_000,
             _ => 100,
         };
-        let entries: Vec<LogEntry> = (self.model.next()..)
+        let entries: Vec<LogEntry> = (self.model.next_index()..)
             .take(count)
             .map(|index| {
                 let mut payload = vec![0; random.random_range(0..=payload_bytes_max)];
@@ -225,16 +225,16 @@ impl Driver {
     }
 
     fn random_position(&self, random: &mut StdRng) -> Option<LogPosition> {
-        if self.model.next() == 0 {
+        if self.model.next_index() == 0 {
             return None;
         }
         let first = self.model.first_index().saturating_sub(1);
-        let index = random.random_range(first..self.model.next().max(first + 1));
+        let index = random.random_range(first..self.model.next_index().max(first + 1));
         self.model.position(index)
     }
 
     fn truncate(&mut self, log: &RaftLog, random: &mut StdRng) {
-        let near_end = self.model.next().saturating_sub(random.random_range(0..10));
+        let near_end = self.model.next_index().saturating_sub(random.random_range(0..10));
         let position = match random.random_range(0..10) {
             0 if self.model.purged.is_none() => None,
             0..3 => match self.random_position(random) {
@@ -254,7 +254,7 @@ impl Driver {
         let position = match random.random_range(0..10) {
             0 => Some(LogPosition {
                 term: Term(self.term),
-                index: LogIndex(self.model.next() + random.random_range(0..10)),
+                index: LogIndex(self.model.next_index() + random.random_range(0..10)),
             }),
             _ => self.random_position(random),
         };
@@ -272,9 +272,9 @@ impl Driver {
         for change in &self.changes[..acknowledged] {
             model.apply(change);
         }
-        let mut rest = self.changes[acknowledged..].iter();
+        let mut unacknowledged_changes = self.changes[acknowledged..].iter();
         while model != actual {
-            let Some(change) = rest.next() else {
+            let Some(change) = unacknowledged_changes.next() else {
                 let acknowledged_changes = &self.changes[..acknowledged];
                 panic!(
                     "the log is not a prefix of the requests that includes all acknowledged ones\nlog: {}\nall: {}\nlast acknowledged {:?}",

@@ -215,7 +215,7 @@ pub fn decode_counter(row: Option<Bytes>) -> i64 {
 }
 
 /// The number of the last batch that the engine holds; asserts that all tables agree.
-pub fn counter(engine: &dyn Engine) -> i64 {
+pub fn last_batch_number(engine: &dyn Engine) -> i64 {
     let counters = Table::ALL
         .map(|table| decode_counter(engine.get_row(table, COUNTER).expect("read the row")));
     assert!(

@@ -34,8 +34,13 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
         ..StoreOptions::default()
     };
     let (applier, reader) = open(engine.clone(), options.clone()).expect("the engine is empty");
-    let mut run =
-        Run { random, model: ReferenceModel::new(), applier, reader, preload_prev_kv: false };
+    let mut run = DifferentialTest {
+        random,
+        model: ReferenceModel::new(),
+        applier,
+        reader,
+        preload_prev_kv: false,
+    };
     for _ in 0..steps {
         run.step();
         if run.random.one_in(30) {
@@ -74,10 +79,11 @@ pub fn check_read_before_publication(engine: SharedEngine) {
             response.kvs.iter().map(|pair| pair.decode().expect("a stored pair").value).collect();
         assert_eq!(values, ["old"], "read at revision {revision}");
     }
-    let with_k = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
-    assert_eq!(reader.range(&with_k).expect("the engine works").kvs.len(), 1);
-    let without_k = RangeRequest { key: "l".into(), ..with_k };
-    let response = reader.try_range(&without_k).expect("the engine works");
+    let range_with_key =
+        RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
+    assert_eq!(reader.range(&range_with_key).expect("the engine works").kvs.len(), 1);
+    let range_without_key = RangeRequest { key: "l".into(), ..range_with_key };
+    let response = reader.try_range(&range_without_key).expect("the engine works");
     assert!(response.is_some(), "a deletion outside the range must not use up the budget");
     applier.publish(changes).expect("the engine works");
 }
@@ -98,13 +104,13 @@ pub fn check_key_count_rebuild(engine: SharedEngine) {
     assert!(!applier.commit().expect("the engine works").counts_rebuilt);
     applier.commit().expect("the engine works");
 
-    let mut live = KEYS as i64;
-    for stored in [&[0; 8][..], &[0, 0, 0, 0, 0, 0, 9, 0], b"?"] {
+    let mut live_keys = KEYS as i64;
+    for corrupt_count in [&[0; 8][..], &[0, 0, 0, 0, 0, 0, 9, 0], b"?"] {
         let mut batch = WriteBatch::default();
         engine
             .scan_rows(Table::KeyCounts, b"", &mut |fence, _| {
                 let fence = Bytes::copy_from_slice(fence);
-                let row = Some(Bytes::copy_from_slice(stored));
+                let row = Some(Bytes::copy_from_slice(corrupt_count));
                 batch.rows.push((Table::KeyCounts, fence, row));
                 ControlFlow::Continue(())
             })
@@ -117,22 +123,22 @@ pub fn check_key_count_rebuild(engine: SharedEngine) {
         // block of keys.
         for number in 0..KEYS / 2 {
             execute(&mut applier, delete(key(number)));
-            execute(&mut applier, put(format!("{}-{live}", key(number)), "value"));
-            execute(&mut applier, put(format!("{}-{live}+", key(number)), "value"));
-            live += 1;
+            execute(&mut applier, put(format!("{}-{live_keys}", key(number)), "value"));
+            execute(&mut applier, put(format!("{}-{live_keys}+", key(number)), "value"));
+            live_keys += 1;
             if number % 100 == 0 {
                 counts_rebuilt |= applier.commit().expect("the engine works").counts_rebuilt;
             }
         }
         counts_rebuilt |= applier.commit().expect("the engine works").counts_rebuilt;
-        assert!(counts_rebuilt, "{stored:?}");
-        assert_eq!(count_all(&reader), live, "{stored:?}");
+        assert!(counts_rebuilt, "{corrupt_count:?}");
+        assert_eq!(count_all(&reader), live_keys, "{corrupt_count:?}");
         applier.commit().expect("the engine works");
         let (mut applier, reader) = open(engine.clone(), options).expect("store reopens");
-        assert_eq!(count_all(&reader), live, "{stored:?} after reopening");
+        assert_eq!(count_all(&reader), live_keys, "{corrupt_count:?} after reopening");
         for number in 0..KEYS / 2 {
             execute(&mut applier, put(key(number), "value"));
-            live += 1;
+            live_keys += 1;
         }
         assert!(!applier.commit().expect("the engine works").counts_rebuilt);
     }
@@ -150,15 +156,15 @@ pub fn check_historical_reads(engine: SharedEngine, seed: u64) {
     let mut mod_revisions = vec![0, 0];
     for round in 1..=4 {
         for _ in 0..2000 {
-            let before = *mod_revisions.last().expect("never empty");
+            let old_revision = *mod_revisions.last().expect("never empty");
             let revision = mod_revisions.len() as i64;
             let request = match random.below(20) {
-                0 if before != 0 => {
+                0 if old_revision != 0 => {
                     mod_revisions.push(0);
                     delete("k")
                 }
                 1..10 => {
-                    mod_revisions.push(before);
+                    mod_revisions.push(old_revision);
                     put("k\0", "other")
                 }
                 _ => {
@@ -246,7 +252,7 @@ fn delete(key: impl Into<Bytes>) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key: key.into(), ..DeleteRangeRequest::default() })
 }
 
-struct Run {
+struct DifferentialTest {
     random: RandomCommands,
     model: ReferenceModel,
     applier: Applier,
@@ -254,7 +260,7 @@ struct Run {
     preload_prev_kv: bool,
 }
 
-impl Run {
+impl DifferentialTest {
     fn step(&mut self) {
         if self.random.one_in(30) {
             self.preload_prev_kv = !self.preload_prev_kv;
@@ -293,8 +299,8 @@ impl Run {
 
     fn execute_batch(&mut self) {
         const TERM: Term = Term(7);
-        let before = self.model.revision;
-        let published = self.model.clone();
+        let old_revision = self.model.revision;
+        let old_model = self.model.clone();
         let count = 1 + self.random.below(BATCH_COMMANDS_MAX);
         let commands: Vec<Command> =
             (0..count).map(|_| self.random.command(self.model.revision)).collect();
@@ -307,13 +313,13 @@ impl Run {
             assert_eq!(result, expected, "{command:?}");
             assert_eq!(self.applier.revision(), self.model.revision);
             // Readers see nothing yet.
-            assert_eq!(self.reader.revision(), before);
+            assert_eq!(self.reader.revision(), old_revision);
         }
         let is_watched = !self.preload_prev_kv && self.random.one_in(2);
         self.applier.load_omitted_events(|_| is_watched).expect("the engine works");
         let changes = self.applier.write().expect("the engine works");
         // Readers run concurrently with the apply thread, and must not see the batch until it is published.
-        let after = std::mem::replace(&mut self.model, published);
+        let new_model = std::mem::replace(&mut self.model, old_model);
         for _ in 0..self.random.below(3) {
             self.check_range();
         }
@@ -323,26 +329,26 @@ impl Run {
             2 => self.check_stream(),
             _ => {}
         }
-        self.model = after;
+        self.model = new_model;
         let committed = self.applier.publish(changes).expect("the engine works");
         assert_eq!(self.reader.revision(), self.model.revision);
-        assert_eq!(self.reader.compact_revision(), self.model.compacted);
-        self.check_committed(before, &committed);
+        assert_eq!(self.reader.compact_revision(), self.model.compact_revision);
+        self.check_committed(old_revision, &committed);
     }
 
-    fn check_committed(&self, before: i64, committed: &Committed) {
+    fn check_committed(&self, old_revision: i64, committed: &Committed) {
         assert_eq!(committed.revision, self.model.revision);
         // Do not check a batch that compacted its own changes: the store reports their events, but the model has
         // already dropped their records.
-        if self.model.compacted <= before {
+        if self.model.compact_revision <= old_revision {
             let batches: Vec<_> =
                 committed.events.iter().map(|batch| self.fill_omitted(batch)).collect();
-            self.check_batches(&batches, before + 1, self.preload_prev_kv);
+            self.check_batches(&batches, old_revision + 1, self.preload_prev_kv);
         }
     }
 
     fn fill_omitted(&self, batch: &RevisionEvents) -> RevisionEvents {
-        let mut complete = batch.clone();
+        let mut full_batch = batch.clone();
         if let Some(range) = &batch.omitted {
             let scan = self.reader.events(
                 batch.revision,
@@ -351,11 +357,11 @@ impl Run {
                 &|key| range.contains(key),
                 true,
             );
-            complete.events.append(&mut scan.expect("read succeeds").batches[0].events);
-            complete.events.sort_by_key(|event| event.revision);
-            complete.events.dedup_by_key(|event| event.revision);
+            full_batch.events.append(&mut scan.expect("read succeeds").batches[0].events);
+            full_batch.events.sort_by_key(|event| event.revision);
+            full_batch.events.dedup_by_key(|event| event.revision);
         }
-        complete
+        full_batch
     }
 
     fn check_batches(&self, batches: &[RevisionEvents], from: i64, with_previous: bool) {
@@ -379,8 +385,8 @@ impl Run {
                 if with_previous || event.previous_key_value.is_some() {
                     assert_eq!(event.previous_key_value, previous, "{event:?}");
                 }
-                let looked_up = self.reader.previous_key_value(event.previous);
-                assert_eq!(looked_up.expect("the engine works"), previous, "{event:?}");
+                let loaded_previous = self.reader.previous_key_value(event.previous);
+                assert_eq!(loaded_previous.expect("the engine works"), previous, "{event:?}");
             }
         }
         assert_eq!(expected.next(), None);
@@ -463,7 +469,7 @@ impl Run {
         assert_eq!(response.map(|response| response.hash), expected, "HashKV({revision})");
         if let Ok(response) = response {
             assert_eq!(response.revision, self.model.revision);
-            assert_eq!(response.compact_revision, self.model.compacted);
+            assert_eq!(response.compact_revision, self.model.compact_revision);
         }
     }
 
@@ -474,7 +480,7 @@ impl Run {
         let max_bytes = self.random.below(200) as usize;
         let match_all = |_: &[u8]| true;
         let scan = self.reader.events(from, i64::MAX, max_bytes, &match_all, with_previous);
-        if from.max(0) < self.model.compacted {
+        if from.max(0) < self.model.compact_revision {
             assert!(client_result(scan).is_err());
             return;
         }
@@ -508,7 +514,7 @@ impl Run {
     /// After all garbage is collected the engine holds exactly the model's records.
     fn check_after_gc(&mut self) {
         while self.reader.collect_garbage_step(7).expect("the engine works") {}
-        assert_eq!(self.reader.finished_compact_revision(), self.model.compacted);
+        assert_eq!(self.reader.finished_compact_revision(), self.model.compact_revision);
         let mut remaining = Vec::new();
         let leases = self.reader.leases().expect("the engine works").len() as u64;
         let mut logical_bytes = leases * crate::lease_rows::LEASE_BYTES as u64;

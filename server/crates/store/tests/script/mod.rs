@@ -113,9 +113,9 @@ impl Store {
                     terms.filter(|word| !word.is_empty()).map(<[u8]>::to_vec).collect();
                 let page = self.reader.search_keys(word(1), &terms, word(3), 2, &|| false);
                 let page = page.expect("the engine works");
-                let names = page.matches.iter();
-                let names = names.map(|name| format!("{}={} ", text(&name.key), name.bytes));
-                return format!("{}/{}", names.collect::<String>(), page.count);
+                let hits = page.matches.iter();
+                let hits = hits.map(|hit| format!("{}={} ", text(&hit.key), hit.bytes));
+                return format!("{}/{}", hits.collect::<String>(), page.count);
             }
             "deletion" => {
                 let revision = self.reader.deletion_revision(words[1].as_bytes());
@@ -133,13 +133,13 @@ impl Store {
     }
 
     fn execute(&mut self, request: Request) -> String {
-        let checked = match &request {
+        let validation = match &request {
             Request::Put(put) => validate::put(put),
             Request::DeleteRange(delete) => validate::delete_range(delete),
             Request::Txn(txn) => validate::txn(txn, 128),
             _ => Ok(()),
         };
-        if let Err(error) = checked {
+        if let Err(error) = validation {
             return format!("{error:?}");
         }
         let command = Command { request: Some(request), ..Command::default() };

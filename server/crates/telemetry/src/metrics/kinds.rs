@@ -106,8 +106,8 @@ impl DurationHistograms {
         self.children[kind as usize][usize::from(success)]
             .get_or_init(|| {
                 let labels = ["v3", &format!("{kind:?}"), &success.to_string()];
-                let first = usize::from(!self.has_version_label);
-                self.vector.with_label_values(&labels[first..])
+                let first_label = usize::from(!self.has_version_label);
+                self.vector.with_label_values(&labels[first_label..])
             })
             .observe(seconds);
     }
