@@ -421,28 +421,36 @@ impl Reader {
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
-    pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
-        let rows = self.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
-        rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
+    pub fn lease_keys(&self, id: LeaseId) -> Result<Vec<Bytes>, EngineError> {
+        Ok(self.scan_lease_keys(id, usize::MAX)?.expect("the scan has no limit"))
     }
 
     /// Like [`Reader::lease_keys`], for a thread that must not block. Returns `None` if the lease has many keys.
     ///
     /// # Errors
     /// [`EngineError`] if the read fails. Its variants say how to recover.
-    pub fn try_lease_keys(&self, LeaseId(id): LeaseId) -> Result<Option<Vec<Bytes>>, EngineError> {
+    pub fn try_lease_keys(&self, id: LeaseId) -> Result<Option<Vec<Bytes>>, EngineError> {
+        self.scan_lease_keys(id, TRY_LEASE_KEYS_BYTES_MAX)
+    }
+
+    /// Returns `None` if the lease's rows exceed `bytes_max`.
+    fn scan_lease_keys(
+        &self,
+        LeaseId(id): LeaseId,
+        bytes_max: usize,
+    ) -> Result<Option<Vec<Bytes>>, EngineError> {
         let prefix = id.to_be_bytes();
         let (mut keys, mut bytes) = (Vec::new(), 0);
         self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &mut |row_key, _| {
             bytes += row_key.len();
-            if bytes > TRY_LEASE_KEYS_BYTES_MAX {
+            if bytes > bytes_max {
                 return ControlFlow::Break(());
             }
             keys.push(lease_rows::attached_key(row_key));
             ControlFlow::Continue(())
         })?;
         let keys = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok((bytes <= TRY_LEASE_KEYS_BYTES_MAX).then_some(keys))
+        Ok((bytes <= bytes_max).then_some(keys))
     }
 
     /// Reads a committed row of an auxiliary table.
