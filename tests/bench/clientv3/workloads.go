@@ -425,6 +425,7 @@ func auth(c *cluster, keys int) {
 	c.measureCPU("login", 5, 1, func(int) { must(c.Authenticate(c.ctx, "user", "password")) })
 	user := must(clientv3.New(clientv3.Config{Endpoints: c.Endpoints(), Logger: c.GetLogger(), Username: "user", Password: "password"}))
 	defer user.Close()
+	c.measureCPU("get as a user, 32 clients", 1+keys/10, 32, func(i int) { must(user.Get(c.ctx, key("/leased/", i))) })
 	c.measureCPU("put with a large lease, as a user", 5, 1, func(i int) { must(user.Put(c.ctx, key("/leased/", i), "", clientv3.WithLease(lease))) })
 	// KeepAliveOnce would also measure a login, because the client authenticates for each new stream.
 	stream := must(clientv3.RetryLeaseClient(user).LeaseKeepAlive(c.ctx))
