@@ -164,7 +164,7 @@ pub struct CutoverStep {
     /// A random id shared by all steps of one cutover.
     #[prost(uint64, tag = "2")]
     pub cutover_id: u64,
-    /// For END: the source's last revision. The step only takes effect if this is also the last local revision.
+    /// For COMMIT: the source's last revision. The step only takes effect if this is also the last local revision.
     #[prost(int64, tag = "3")]
     pub last_revision: i64,
     /// For BEGIN: this is a rollback, which makes the source authoritative instead of this cluster.
@@ -191,10 +191,10 @@ pub mod cutover_step {
     pub enum Step {
         /// Pauses writes.
         Begin = 0,
-        /// The cutover is cancelled: the authoritative cluster does not change.
+        /// Cancels the cutover or rollback: the authoritative cluster does not change.
         Abort = 1,
-        /// Completes the cutover: the non-authoritative cluster becomes authoritative.
-        End = 2,
+        /// Completes the cutover or rollback: the non-authoritative cluster becomes authoritative.
+        Commit = 2,
     }
     impl Step {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -205,7 +205,7 @@ pub mod cutover_step {
             match self {
                 Self::Begin => "BEGIN",
                 Self::Abort => "ABORT",
-                Self::End => "END",
+                Self::Commit => "COMMIT",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -213,7 +213,7 @@ pub mod cutover_step {
             match value {
                 "BEGIN" => Some(Self::Begin),
                 "ABORT" => Some(Self::Abort),
-                "END" => Some(Self::End),
+                "COMMIT" => Some(Self::Commit),
                 _ => None,
             }
         }

@@ -264,7 +264,7 @@ pub struct LogNotFlushed {
     #[prost(message, optional, tag = "2")]
     pub actual: ::core::option::Option<LogPosition>,
 }
-/// A leader confirms its leadership by sending its Vote. This response says whether the receiver has not voted for a
+/// A leader checks its leadership by sending its Vote. The receiver confirms unless it has voted for a
 /// later leader.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ConfirmLeaderResponse {
