@@ -884,8 +884,8 @@ spec:
               jobs:
                 default: {}
                 description: |-
-                  Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses these
-                  resources and this scratch volume during the restore. Mutable; applies to new Pods.
+                  Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses `resources`
+                  and `scratch` during the restore. Mutable; applies to new Pods.
                 properties:
                   nodeSelector:
                     additionalProperties:

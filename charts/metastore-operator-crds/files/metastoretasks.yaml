@@ -462,7 +462,7 @@ spec:
                   plannedAt:
                     description: |-
                       Set this to `status.undo.plannedAt` of a dry run, so that the undo reverts the same changes and skips keys that
-                      were written after the dry run. If unset, only keys written while the task is running are protected.
+                      were written after the dry run. If unset, it skips only keys that clients write while the task is running.
                     format: int64
                     minimum: 1.0
                     nullable: true
@@ -506,8 +506,8 @@ spec:
                   withUnchecked:
                     default: false
                     description: >-
-                      Also writes Kubernetes objects that cannot be checked, usually because they are
-                      encrypted.
+                      Also writes Kubernetes objects that the safety checks cannot read, usually
+                      because they are encrypted.
                     type: boolean
                   without:
                     default: []
@@ -555,8 +555,8 @@ spec:
               conditions:
                 default: []
                 description: >-
-                  Ready, Reconciling, Stalled and, once finished, Complete. A restore adds
-                  Verified after its test restore.
+                  The conditions Ready, Reconciling, Stalled and, once finished, Complete. A test
+                  restore adds Verified.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
