@@ -5,13 +5,13 @@ use metastore_revision_model::prefix_end;
 
 /// Returns the key and range end that `--prefix` and `--from-key` select.
 pub fn range(key: &[u8], end: Option<&[u8]>, prefix: bool, from_key: bool) -> (Bytes, Bytes) {
-    let unbounded = Bytes::from_static(b"\0");
+    let zero_byte = Bytes::from_static(b"\0");
     if (prefix || from_key) && key.is_empty() {
-        return (unbounded.clone(), unbounded);
+        return (zero_byte.clone(), zero_byte);
     }
     let end = match (prefix, from_key) {
         (true, _) => prefix_end(key),
-        (_, true) => unbounded,
+        (_, true) => zero_byte,
         _ => Bytes::copy_from_slice(end.unwrap_or_default()),
     };
     (Bytes::copy_from_slice(key), end)
