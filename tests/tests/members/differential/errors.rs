@@ -18,7 +18,7 @@ use crate::support::put_txn;
 
 /// Errors that another test triggers: the error, the test's file, and a string that the file must contain.
 const RAISED_ELSEWHERE: &[(E, &str, &str)] = &[
-    (E::RequestTooManyRequests, "process/limits.rs", "REJECTED"),
+    (E::RequestTooManyRequests, "process/limits.rs", "etcdserver: too many requests"),
     (E::Timeout, "process.rs", "etcdserver: request timed out"),
     (E::Unhealthy, "process.rs", "etcdserver: unhealthy cluster"),
     (E::NoLeader, "process.rs", "etcdserver: no leader"),
