@@ -868,7 +868,7 @@ impl Simulation {
         Ok(member_list.removed.clone())
     }
 
-    /// Waits for removed members to exit. Skips any whose known peers are all removed too: nobody can notify it.
+    /// Waits for removed members to exit. Skips any whose known peers are all removed too: no peer can notify it.
     fn wait_for_removed_members_to_exit(
         &mut self,
         members: &[u64],
