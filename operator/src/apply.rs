@@ -12,7 +12,7 @@ use kube::ResourceExt;
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
 use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Identity, IdentityChange, LoginState, MemberObservation, change_identity,
+    Action, LoginState, MemberObservation, PersistedState, StateUpdate, change_state,
 };
 use metastore_operator_resources::{Cluster, history_test_restore, string_map};
 
@@ -28,7 +28,7 @@ use crate::observe::{
     obsolete_display_name, obsolete_objects,
 };
 use crate::random::random_string;
-use crate::{certificates, identity};
+use crate::{certificates, persisted_state};
 
 /// Length of a generated password. 32 characters from an alphabet of 27 give more than 128 bits of entropy.
 pub(crate) const PASSWORD_LENGTH: usize = 32;
@@ -57,7 +57,7 @@ impl Applier<'_> {
             Action::AdoptIdentity { cluster_id } => {
                 self.create_identity("", Some(*cluster_id)).await
             }
-            Action::UpdateIdentity(change) => self.update_identity(change).await,
+            Action::UpdateIdentity(change) => self.update_state(change).await,
             Action::ApplySharedObjects => self.apply_shared_objects().await,
             Action::SignCertificates => self.sign_certificates().await,
             Action::CreateMember { name, start } => self.create_member(name, start).await,
@@ -118,10 +118,10 @@ impl Applier<'_> {
         Api::namespaced(self.context.client.clone(), self.cluster.namespace)
     }
 
-    fn identity(&self) -> anyhow::Result<&Identity> {
+    fn persisted(&self) -> anyhow::Result<&PersistedState> {
         self.observed
             .observation
-            .identity
+            .persisted
             .as_ref()
             .ok_or_else(|| anyhow!("the identity ConfigMap is missing"))
     }
@@ -159,18 +159,18 @@ impl Applier<'_> {
     async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
         let restore = self.observed.restore.as_ref();
         let backup_name = restore.map(|restore| restore.source.display_name());
-        let identity = Identity {
+        let persisted = PersistedState {
             // When adopting running members, we cannot know how they were bootstrapped.
             restored_from: cluster_id.is_none().then(|| backup_name.unwrap_or_default()),
             seed: seed.to_owned(),
             token: random_string(PASSWORD_LENGTH),
             cluster_id,
-            ..Identity::default()
+            ..PersistedState::default()
         };
         let name = names::identity(self.cluster.name);
         let map = ConfigMap {
             metadata: self.cluster.retained_metadata(&name),
-            data: Some(identity::data(&identity)),
+            data: Some(persisted_state::data(&persisted)),
             ..ConfigMap::default()
         };
         // Create rather than apply: if the ConfigMap exists, another operator has bootstrapped the cluster.
@@ -180,13 +180,12 @@ impl Applier<'_> {
 
     /// Updates the identity ConfigMap, which holds the operator's persistent state for the cluster, with optimistic
     /// concurrency control.
-    async fn update_identity(&self, change: &IdentityChange) -> anyhow::Result<()> {
+    async fn update_state(&self, change: &StateUpdate) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
-        self.write_identity(|identity| change_identity(identity, change, observed, self.now))
-            .await?;
+        self.write_state(|persisted| change_state(persisted, change, observed, self.now)).await?;
         // The Job that test-restored the backup may still count toward the ResourceQuota. Clean it up, so that the
         // restored cluster's first member can start.
-        if let IdentityChange::RestoreStarted(record) = change
+        if let StateUpdate::RestoreStarted(record) = change
             && let Some(task) = observed.tasks.iter().find(|task| task.name == record.task)
         {
             self.clean_up_test_restore(&task.uid).await?;
@@ -194,14 +193,14 @@ impl Applier<'_> {
         Ok(())
     }
 
-    async fn write_identity(
+    async fn write_state(
         &self,
-        change: impl FnOnce(Identity) -> Identity,
+        change: impl FnOnce(PersistedState) -> PersistedState,
     ) -> anyhow::Result<()> {
         let api = self.api::<ConfigMap>();
         let name = names::identity(self.cluster.name);
         let mut map = api.get(&name).await?;
-        map.data = Some(identity::data(&change(identity::read(&map)?)));
+        map.data = Some(persisted_state::data(&change(persisted_state::read(&map)?)));
         api.replace(&name, &PostParams::default(), &map).await?;
         Ok(())
     }
@@ -292,15 +291,15 @@ impl Applier<'_> {
         let Some((phase, result)) = outcome.transpose()? else {
             // Record the revision, so that we wait for this compaction instead of starting another whenever a client
             // deletes a key.
-            if self.identity()?.planned_compaction.is_none() {
-                self.update_identity(&IdentityChange::PlanCompaction(Some(revision))).await?;
+            if self.persisted()?.planned_compaction.is_none() {
+                self.update_state(&StateUpdate::PlanCompaction(Some(revision))).await?;
             }
             return Ok(false);
         };
         if phase != JobPhase::Succeeded {
             bail!(result);
         }
-        self.update_identity(&IdentityChange::Compacted(revision)).await?;
+        self.update_state(&StateUpdate::Compacted(revision)).await?;
         Ok(true)
     }
 

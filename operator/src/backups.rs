@@ -26,12 +26,12 @@ use metastore_operator_core::{
 use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map};
 
 use crate::context::{Context, ReconcileError, error_policy};
-use crate::identity;
 use crate::job_state::{delete_lingering_job, job_state};
 use crate::kubernetes::{
     apply, child_watch_config, error_text, ignore_not_found, merge_annotations, scoped_api, uid_of,
     write_status, write_status_if_unchanged,
 };
+use crate::persisted_state;
 use crate::reconcile::observe_cluster;
 
 /// Fallback poll interval for a running Job, in case we miss its completion event.
@@ -118,9 +118,9 @@ pub async fn reconcile_task_once(
         let name = &task.spec.cluster_ref.name;
         let cluster = clusters.get_opt(name).await?.map(|object| object.status.unwrap_or_default());
         let maps: Api<ConfigMap> = context.api(&namespace);
-        let identity = maps.get_opt(&names::identity(name)).await?;
-        let identity = identity.as_ref().map(identity::read).transpose()?;
-        let new = pending_task_status(task, cluster.as_ref(), identity.as_ref(), Timestamp::now());
+        let persisted = maps.get_opt(&names::identity(name)).await?;
+        let persisted = persisted.as_ref().map(persisted_state::read).transpose()?;
+        let new = pending_task_status(task, cluster.as_ref(), persisted.as_ref(), Timestamp::now());
         if let Some(new) = new.filter(|new| *new != status) {
             // The cluster controller may have started the task by now. Don't reset it to Pending.
             let version = task.resource_version();

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::api::{Api, ListParams, ObjectList};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::{ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names};
-use metastore_operator_core::{Identity, Observation, SpecContext};
+use metastore_operator_core::{Observation, PersistedState, SpecContext};
 use metastore_operator_resources::{Cluster, SeedRestore, member_template, template_hash};
 
 pub use self::backups::summarize as summarize_backups;
@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::kubernetes::child_selector;
 use crate::member_client::MemberClient;
 use crate::random::{NAME_SUFFIX_LENGTH, random_string};
-use crate::{certificates, identity};
+use crate::{certificates, persisted_state};
 
 /// Finalizer that lets the operator delete a cluster's data when the cluster is deleted.
 pub(crate) const FINALIZER: &str = "metastore.io/delete-data";
@@ -55,7 +55,7 @@ pub(crate) struct Children {
     pods: BTreeMap<String, Pod>,
     claims: BTreeMap<String, PersistentVolumeClaim>,
     maps: BTreeMap<String, ConfigMap>,
-    identity: Option<Identity>,
+    persisted: Option<PersistedState>,
     /// Members whose PVCs have lost their labels. Only populated if the identity ConfigMap is missing.
     unlabelled_members: Vec<String>,
 }
@@ -74,13 +74,13 @@ impl Children {
         // List StatefulSets before fetching the member list, so that a new member is not mistaken for a removed one.
         let sets = sets.list(&selector).await?.items;
         let name = names::identity(cluster);
-        let (pods, claims, config_maps, identity) = tokio::try_join!(
+        let (pods, claims, config_maps, persisted) = tokio::try_join!(
             pods.list(&selector),
             claims.list(&selector),
             maps.list(&selector),
             maps.get_opt(&name),
         )?;
-        let unlabelled_members = match identity {
+        let unlabelled_members = match persisted {
             None => volumes::unlabelled_members(client, namespace, cluster).await?,
             Some(_) => Vec::new(),
         };
@@ -90,7 +90,11 @@ impl Children {
             pods: by_name(pods),
             claims: by_name(claims),
             maps: by_name(config_maps),
-            identity: identity.as_ref().map(identity::read).transpose()?.map(normalize_good_spec),
+            persisted: persisted
+                .as_ref()
+                .map(persisted_state::read)
+                .transpose()?
+                .map(normalize_good_spec),
         })
     }
 
@@ -104,7 +108,7 @@ impl Children {
         };
         let tags = self.pods.values().filter_map(|object| members::observe_pod(object).image_tag);
         SpecContext {
-            identity: self.identity.clone(),
+            persisted: self.persisted.clone(),
             claims: self.claims.values().filter(is_used).map(volumes::observe_claim).collect(),
             image_tags: tags.collect(),
         }
@@ -125,7 +129,8 @@ pub(crate) async fn observe(
     now: Timestamp,
 ) -> kube::Result<ClusterView> {
     let client = &context.client;
-    let Children { sets, pods, claims, maps: config_maps, identity, unlabelled_members } = children;
+    let Children { sets, pods, claims, maps: config_maps, persisted, unlabelled_members } =
+        children;
     let mut members: Vec<_> =
         sets.iter().map(|set| members::member(cluster, set, pods, claims, config_maps)).collect();
     members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -158,7 +163,7 @@ pub(crate) async fn observe(
     calls::probe(&mut members, &clients).await;
     let (list, alarms) = calls::list_members_and_alarms(&members, &clients).await;
     let mirror = calls::mirror_status(cluster, &members, &clients).await;
-    let tasks = tasks::observe(context, cluster, identity.as_ref()).await?;
+    let tasks = tasks::observe(context, cluster, persisted.as_ref()).await?;
     let bootstrap_restore = backups::seed_restore(context, cluster).await?;
 
     let mut observation = Observation {
@@ -171,8 +176,8 @@ pub(crate) async fn observe(
             .annotations()
             .get(names::PAUSED_ANNOTATION)
             .is_some_and(|value| value == "true"),
-        restore: tasks::observe_restore(context, cluster, identity.as_ref(), &tasks).await?,
-        identity: identity.clone(),
+        restore: tasks::observe_restore(context, cluster, persisted.as_ref(), &tasks).await?,
+        persisted: persisted.clone(),
         certificates,
         nodes,
         orphan_claims,
@@ -203,7 +208,7 @@ pub(crate) async fn observe(
         members,
         ..Observation::default()
     };
-    let record = identity.as_ref().and_then(|identity| identity.restore.as_ref());
+    let record = persisted.as_ref().and_then(|persisted| persisted.restore.as_ref());
     let in_place = record.map(|record| SeedRestore {
         source: record.source.clone(),
         bump_revision: DEFAULT_BUMP_REVISION,
@@ -239,11 +244,11 @@ fn serialized_spec(cluster: &Cluster<'_>) -> kube::Result<String> {
 
 /// Re-serializes the last known good spec, so that it can be compared as text with the current spec. An older operator
 /// may have written it with fewer fields.
-fn normalize_good_spec(mut identity: Identity) -> Identity {
+fn normalize_good_spec(mut persisted: PersistedState) -> PersistedState {
     let rewrite = |text: String| {
         let spec: ClusterSpec = serde_json::from_str(&text).ok()?;
         serde_json::to_string(&spec).ok()
     };
-    identity.good_spec = identity.good_spec.and_then(rewrite);
-    identity
+    persisted.good_spec = persisted.good_spec.and_then(rewrite);
+    persisted
 }

@@ -81,7 +81,7 @@ pub(crate) async fn sync(applier: &Applier<'_>) {
     if !may_change_users(cluster.spec, observed) || !applier.context.leadership.is_held() {
         return;
     }
-    let id = observed.identity.as_ref().and_then(|identity| identity.cluster_id);
+    let id = observed.persisted.as_ref().and_then(|persisted| persisted.cluster_id);
     let id = format!("{:x}", id.unwrap_or(0));
     let outcome = match applier.leader() {
         Ok(client) => {

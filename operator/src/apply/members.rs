@@ -25,7 +25,7 @@ fn replicas_patch(replicas: i32) -> StatefulSet {
 
 impl Applier<'_> {
     fn member_start(&self, start: &StartMode) -> anyhow::Result<MemberStart> {
-        let token = || anyhow::Ok(self.identity()?.token.clone());
+        let token = || anyhow::Ok(self.persisted()?.token.clone());
         Ok(match start {
             StartMode::Bootstrap => MemberStart::Bootstrap { token: token()? },
             StartMode::Join(members) => {

@@ -52,8 +52,8 @@ impl Applier<'_> {
             let annotations = string_map([(names::ORIGINAL_UID_ANNOTATION, &uid_of(&task))]);
             merge_annotations(&api, name, annotations).await?;
         }
-        if let Some(record) = task_start_record(&task, step, self.identity()?) {
-            self.update_identity(&record).await?;
+        if let Some(record) = task_start_record(&task, step, self.persisted()?) {
+            self.update_state(&record).await?;
         }
         // Identify long-running calls by the task's UID, since an earlier task may have had the same name.
         let call_name = format!("task {}", uid_of(&task));
@@ -123,8 +123,8 @@ impl Applier<'_> {
             | TaskStep::Finish { .. } => {}
         }
         let status = task_status_after(&task, step, result, &self.observed.observation, self.now);
-        if let Some(record) = task_failure_record(&task, step, status.phase, self.identity()?) {
-            self.update_identity(&record).await?;
+        if let Some(record) = task_failure_record(&task, step, status.phase, self.persisted()?) {
+            self.update_state(&record).await?;
         }
         write_status(&api, name, &status).await?;
         // Delete the test restore Job only after the task status has recorded its result.

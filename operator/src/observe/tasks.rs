@@ -4,7 +4,7 @@ use kube::ResourceExt;
 use kube::api::Api;
 use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
 use metastore_operator_core::{
-    Identity, JobPurpose, JobReport, JobState, RestoreObservation, TaskObservation,
+    JobPurpose, JobReport, JobState, PersistedState, RestoreObservation, TaskObservation,
     is_duplicate_task,
 };
 use metastore_operator_resources::{Cluster, claim};
@@ -17,14 +17,14 @@ use crate::kubernetes::{dry_run_error, list_if_crd_exists, uid_of};
 pub(crate) async fn observe(
     context: &Context,
     cluster: &Cluster<'_>,
-    identity: Option<&Identity>,
+    persisted: Option<&PersistedState>,
 ) -> kube::Result<Vec<TaskObservation>> {
     let api: Api<MetaStoreTask> = context.api(cluster.namespace);
     let mut tasks: Vec<_> = list_if_crd_exists(&api)
         .await?
         .into_iter()
         .filter(|task| {
-            task.spec.cluster_ref.name == cluster.name && !is_duplicate_task(task, identity)
+            task.spec.cluster_ref.name == cluster.name && !is_duplicate_task(task, persisted)
         })
         .filter(|task| {
             let phase = task.status.as_ref().map(|status| status.phase).unwrap_or_default();
@@ -77,10 +77,10 @@ pub(crate) fn test_restore_job_name(cluster: &str, task_uid: &str) -> String {
 pub(crate) async fn observe_restore(
     context: &Context,
     cluster: &Cluster<'_>,
-    identity: Option<&Identity>,
+    persisted: Option<&PersistedState>,
     tasks: &[TaskObservation],
 ) -> kube::Result<Option<RestoreObservation>> {
-    let in_progress = identity.and_then(|identity| identity.restore.as_ref());
+    let in_progress = persisted.and_then(|persisted| persisted.restore.as_ref());
     let mut tasks =
         tasks.iter().filter(|task| in_progress.is_none_or(|record| record.task != task.name));
     let next = tasks.find_map(|task| Some((task, task.spec.restore_in_place.as_ref()?)));

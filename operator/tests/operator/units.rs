@@ -4,21 +4,21 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, identity_data, image_tag,
-    is_superset, listen, missing_field, read_identity, summarize_backups,
+    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, listen,
+    missing_field, read_state, state_data, summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
     BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, names,
 };
-use metastore_operator_core::{BadTemplate, Identity, RestoreRecord};
+use metastore_operator_core::{BadTemplate, PersistedState, RestoreRecord};
 use metastore_operator_resources::Capabilities;
 use serde_json::json;
 
 #[test]
-fn identity_round_trips_through_its_config_map() {
+fn persisted_state_round_trips_through_its_config_map() {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
-    let identity = Identity {
+    let persisted = PersistedState {
         seed: "a-xyz".into(),
         peak_usage_percent: 120,
         compacted_revision: 7,
@@ -55,17 +55,17 @@ fn identity_round_trips_through_its_config_map() {
             is_retiring_members: true,
         }),
     };
-    let map = ConfigMap { data: Some(identity_data(&identity)), ..ConfigMap::default() };
-    assert_eq!(read_identity(&map).unwrap(), identity);
-    assert_eq!(read_identity(&ConfigMap::default()).unwrap(), Identity::default());
+    let map = ConfigMap { data: Some(state_data(&persisted)), ..ConfigMap::default() };
+    assert_eq!(read_state(&map).unwrap(), persisted);
+    assert_eq!(read_state(&ConfigMap::default()).unwrap(), PersistedState::default());
 }
 
 #[test]
-fn a_malformed_identity_is_an_error() {
+fn malformed_persisted_state_is_an_error() {
     for key in ["clusterID", "startedTasks", "restore", "replacements", "reclaimStartedAt"] {
         let map =
             ConfigMap { data: Some([(key.into(), "[".into())].into()), ..ConfigMap::default() };
-        let error = read_identity(&map).unwrap_err().to_string();
+        let error = read_state(&map).unwrap_err().to_string();
         assert!(error.contains(key), "{error}");
     }
 }

@@ -31,7 +31,7 @@ pub enum Action {
         cluster_id: u64,
     },
     /// Update the identity ConfigMap.
-    UpdateIdentity(IdentityChange),
+    UpdateIdentity(StateUpdate),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
     ApplySharedObjects,
     /// Issue or renew the certificates that are due, without touching anything else.
@@ -251,7 +251,7 @@ impl Action {
             | Self::DeleteData
             | Self::DisableAuth
             | Self::UpdateIdentity(
-                IdentityChange::RestoreStarted(_) | IdentityChange::Rebootstrap(_),
+                StateUpdate::RestoreStarted(_) | StateUpdate::Rebootstrap(_),
             )
             // Bootstrapping is the most dangerous action of all: it creates an empty cluster.
             | Self::CreateMember { start: StartMode::Bootstrap, .. }
@@ -279,7 +279,7 @@ impl Action {
 
 /// An update to the identity ConfigMap.
 #[derive(Clone, Debug, PartialEq)]
-pub enum IdentityChange {
+pub enum StateUpdate {
     /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the effective spec as known
     /// good.
     RecordClusterId(u64),

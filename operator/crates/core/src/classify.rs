@@ -30,12 +30,12 @@ impl ClusterHealth {
 
 /// Classifies an observed cluster.
 pub fn classify(observed: &Observation) -> ClusterHealth {
-    let Some(identity) = &observed.identity else {
+    let Some(persisted) = &observed.persisted else {
         return ClusterHealth::Uninitialized;
     };
     let mut ids = observed.responses().map(|response| response.cluster_id);
     let first_id = ids.next();
-    let expected = identity.cluster_id.or(first_id);
+    let expected = persisted.cluster_id.or(first_id);
     if first_id.into_iter().chain(ids).any(|id| Some(id) != expected) {
         return ClusterHealth::SplitBrain;
     }
@@ -47,7 +47,7 @@ pub fn classify(observed: &Observation) -> ClusterHealth {
     if first_id.is_none() && any_pod_ready {
         return ClusterHealth::Unreachable;
     }
-    if identity.cluster_id.is_none() {
+    if persisted.cluster_id.is_none() {
         return ClusterHealth::Bootstrapping;
     }
     let Some(list) = &observed.member_list else {

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display, Formatter};
 
-use crate::action::{Action, IdentityChange, StartMode, TaskStep};
+use crate::action::{Action, StartMode, StateUpdate, TaskStep};
 
 impl Display for Action {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
@@ -69,7 +69,7 @@ impl Display for Action {
     }
 }
 
-impl Display for IdentityChange {
+impl Display for StateUpdate {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::RecordClusterId(id) => write!(f, "record the cluster id {id:x}"),

@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, QuantityText, TlsMode};
 
-use crate::observation::{BadTemplate, ClaimObservation, Identity, Observation};
+use crate::observation::{BadTemplate, ClaimObservation, Observation, PersistedState};
 use crate::rejection::spec_rejection;
 use crate::version::Version;
 
@@ -12,7 +12,7 @@ use crate::version::Version;
 #[derive(Clone, Debug, Default)]
 pub struct SpecContext {
     /// `None` if the cluster has not been bootstrapped, or its `<cluster>-identity` ConfigMap was lost.
-    pub identity: Option<Identity>,
+    pub persisted: Option<PersistedState>,
     /// The members' PVCs, excluding those retained from former members.
     pub claims: Vec<ClaimObservation>,
     /// The image tags that members are running.
@@ -34,13 +34,13 @@ impl EffectiveSpec {
     /// Resolves the user's spec against the state of the cluster.
     pub fn new(user_spec: &ClusterSpec, spec_context: &SpecContext) -> Self {
         let mut spec = user_spec.clone();
-        let identity = spec_context.identity.as_ref();
+        let persisted = spec_context.persisted.as_ref();
         // Without the identity ConfigMap, PVCs are the only evidence of members.
-        let has_members = match identity {
-            Some(identity) => identity.cluster_id.is_some(),
+        let has_members = match persisted {
+            Some(persisted) => persisted.cluster_id.is_some(),
             None => !spec_context.claims.is_empty(),
         };
-        let last_good = identity.and_then(good_spec);
+        let last_good = persisted.and_then(good_spec);
         let good_mode = last_good.as_ref().map(|last_good| last_good.tls.peer.mode);
         let had_peer_tls = spec_context.claims.iter().any(|claim| claim.requires_peer_tls);
         let good_mode = good_mode.or((has_members && had_peer_tls).then_some(TlsMode::Required));
@@ -64,7 +64,7 @@ impl EffectiveSpec {
             None => requested_sizes.min(),
         };
         // During an in-place restore, the backup's data may need volumes as large as those of the old members.
-        let restore = identity.and_then(|identity| identity.restore.as_ref());
+        let restore = persisted.and_then(|persisted| persisted.restore.as_ref());
         let restore_bytes = restore.map(|record| record.storage_bytes);
         let min_bytes = claim_bytes.max(restore_bytes).unwrap_or(0);
         if spec.storage.size.units().is_none_or(|size| size < min_bytes) {
@@ -97,13 +97,13 @@ impl EffectiveSpec {
         spec_context: &SpecContext,
         now: Timestamp,
     ) -> Option<((String, String), Self)> {
-        let identity = spec_context.identity.as_ref()?;
-        let rollback_spec = good_spec(identity)?;
-        let is_operator_change = identity.good_spec.as_ref() == Some(&observed.serialized_spec);
+        let persisted = spec_context.persisted.as_ref()?;
+        let rollback_spec = good_spec(persisted)?;
+        let is_operator_change = persisted.good_spec.as_ref() == Some(&observed.serialized_spec);
         // Do not retry a failed template during a restore, because it could take down the cluster's only member.
-        let may_retry = is_operator_change && identity.restore.is_none();
+        let may_retry = is_operator_change && persisted.restore.is_none();
         let should_retry = |bad_template: &BadTemplate| may_retry && bad_template.is_retry_due(now);
-        let bad_template = identity.bad_template.as_ref();
+        let bad_template = persisted.bad_template.as_ref();
         let bad_template = bad_template
             .filter(|template| template.matches_desired(observed) && !should_retry(template));
         let why = spec_rejection(&self.spec, observed).or_else(|| {
@@ -136,7 +136,7 @@ impl EffectiveSpec {
             rollback_spec.auth = self.spec.auth.clone();
         }
         let rollback_spec = Self {
-            good_template: identity.good_template.clone(),
+            good_template: persisted.good_template.clone(),
             ..Self::new(&rollback_spec, spec_context)
         };
         Some((why, rollback_spec))
@@ -147,8 +147,8 @@ fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {
     quantity.units().is_some_and(|units| units <= bytes)
 }
 
-fn good_spec(identity: &Identity) -> Option<ClusterSpec> {
-    serde_json::from_str(identity.good_spec.as_ref()?).ok()
+fn good_spec(persisted: &PersistedState) -> Option<ClusterSpec> {
+    serde_json::from_str(persisted.good_spec.as_ref()?).ok()
 }
 
 fn oldest_version(image_tags: &[String]) -> Option<String> {

@@ -29,7 +29,7 @@ fn freshest_report<'a>(context: &Context<'a>) -> Option<&'a HistoryReport> {
 
 /// Whether the archive should be advancing: the cluster is bootstrapped and not hibernated.
 fn should_be_archiving(context: &Context<'_>) -> bool {
-    !context.spec.hibernated && context.identity.cluster_id.is_some()
+    !context.spec.hibernated && context.persisted.cluster_id.is_some()
 }
 
 /// Whether an archiver Pod reports that the archive is up to date.

@@ -44,7 +44,7 @@ pub struct Observation {
     /// Objects that the operator did not create, but whose names the cluster needs.
     pub name_conflicts: Vec<String>,
     /// Durable operator state. Absent until bootstrapping starts, or if its ConfigMap is lost.
-    pub identity: Option<Identity>,
+    pub persisted: Option<PersistedState>,
     /// Names of shared objects, such as Services and disruption budgets, that differ from the desired state.
     pub stale_objects: Vec<String>,
     /// The subset of `stale_objects` that do not exist at all.
@@ -122,8 +122,8 @@ impl Observation {
     /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and authentication is
     /// enabled if the spec requires it.
     pub fn may_serve_clients(&self, spec: &ClusterSpec) -> bool {
-        let identity = self.identity.as_ref();
-        let is_bootstrapped = identity.is_some_and(|identity| identity.cluster_id.is_some());
+        let persisted = self.persisted.as_ref();
+        let is_bootstrapped = persisted.is_some_and(|persisted| persisted.cluster_id.is_some());
         is_bootstrapped && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
     }
 
@@ -135,8 +135,8 @@ impl Observation {
     /// Whether the root password can be changed: none is set yet, the operator's user can set it, or the members
     /// reject all logins, in which case a member resets it on startup.
     pub fn can_set_root_password(&self) -> bool {
-        let identity = self.identity.as_ref();
-        let is_bootstrapped = identity.is_some_and(|identity| identity.cluster_id.is_some());
+        let persisted = self.persisted.as_ref();
+        let is_bootstrapped = persisted.is_some_and(|persisted| persisted.cluster_id.is_some());
         !is_bootstrapped
             || self.is_auth_enabled == Some(false)
             || matches!(self.login, LoginState::Operator | LoginState::Rejected)
@@ -170,7 +170,7 @@ impl Observation {
 
 /// The operator's durable state for a cluster, stored in the ConfigMap `<cluster>-identity`.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Identity {
+pub struct PersistedState {
     /// The seed: the member that bootstrapped the cluster.
     pub seed: String,
     /// The initial cluster token, which makes the cluster id unique.

@@ -67,7 +67,7 @@ pub(crate) fn list_entry_by_name<'a>(
 /// Returns the desired number of voters, plus one while a healthy voter is being replaced.
 pub(crate) fn desired_voters(context: &Context<'_>) -> usize {
     let desired = usize::try_from(context.spec.replicas).unwrap_or(1);
-    let member_to_replace = context.identity.member_to_replace.as_ref();
+    let member_to_replace = context.persisted.member_to_replace.as_ref();
     let is_listed =
         member_to_replace.is_some_and(|name| list_entry_by_name(context.observed, name).is_some());
     desired + usize::from(is_listed)
@@ -100,7 +100,7 @@ pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMe
 /// Returns the reason of the Progressing condition while a member is being added.
 pub(crate) fn member_add_reason(context: &Context<'_>) -> &'static str {
     let previous = &context.observed.previous_status;
-    if context.identity.member_to_replace.is_some() || previous.voters > previous.replicas {
+    if context.persisted.member_to_replace.is_some() || previous.voters > previous.replicas {
         reasons::REPLACING_MEMBER
     } else {
         reasons::SCALING_OUT
@@ -187,7 +187,7 @@ pub(crate) fn is_down_and_outdated(context: &Context<'_>, member: &MemberObserva
 /// the template rather than the member, and `roll_back_bad_template` will handle it.
 pub(crate) fn is_canary(context: &Context<'_>, member: &MemberObservation) -> bool {
     let observed = context.observed;
-    let good = context.identity.good_template.as_ref();
+    let good = context.persisted.good_template.as_ref();
     let is_template_new = observed.rollback.is_none()
         && good.is_some_and(|good| *good != observed.serialized_template);
     let has_template = |m: &MemberObservation| m.template_hash == observed.desired_template_hash;
@@ -409,7 +409,7 @@ pub(crate) fn is_on_lost_node(context: &Context<'_>, member: &MemberObservation)
 
 /// Returns the members whose replacement started within the last hour.
 fn recent_replacements<'a>(context: &'a Context<'_>) -> impl Iterator<Item = &'a str> {
-    let all = context.identity.replacements.iter();
+    let all = context.persisted.replacements.iter();
     all.filter(|(_, at)| !context.has_elapsed(*at, REPLACEMENT_WINDOW))
         .map(|(name, _)| name.as_str())
 }

@@ -61,16 +61,16 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
     if spec.bootstrap.restore.as_ref().is_some_and(|restore| restore.latest_or_empty.is_some()) {
         return None;
     }
-    let identity = observed.identity.as_ref();
+    let persisted = observed.persisted.as_ref();
     match observed.bootstrap_artifact.as_ref()? {
         Err(error) => {
-            let is_bootstrapped = identity.is_some_and(|identity| {
-                identity.cluster_id.is_some() || identity.restore.is_some()
+            let is_bootstrapped = persisted.is_some_and(|persisted| {
+                persisted.cluster_id.is_some() || persisted.restore.is_some()
             });
             (!is_bootstrapped).then(|| error.to_string())
         }
         Ok(desired) => {
-            let restored_from = identity?.restored_from.as_ref()?;
+            let restored_from = persisted?.restored_from.as_ref()?;
             (restored_from != desired).then(|| {
                 format!(
                     "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
@@ -85,14 +85,14 @@ fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<
 /// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed (the first member)
 /// would restart empty. The restore continues, and the spec is accepted once the seed responds.
 fn unfinished_restore_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
-    let identity = observed.identity.as_ref()?;
-    let backup = identity.restored_from.as_ref().filter(|backup| !backup.is_empty())?;
-    let seed = observed.member(&identity.seed);
-    let has_data = identity.cluster_id.is_some()
+    let persisted = observed.persisted.as_ref()?;
+    let backup = persisted.restored_from.as_ref().filter(|backup| !backup.is_empty())?;
+    let seed = observed.member(&persisted.seed);
+    let has_data = persisted.cluster_id.is_some()
         || seed.is_some_and(|member| {
             member.phase == MemberPhase::Running || member.probe.response().is_some()
         });
-    (spec.bootstrap.restore.is_none() && identity.restore.is_none() && !has_data).then(|| {
+    (spec.bootstrap.restore.is_none() && persisted.restore.is_none() && !has_data).then(|| {
         format!(
             "bootstrap.restore was removed before {backup} was restored. Wait for the restore, or recreate this object \
              with bootstrap.restore. To start empty, delete this object, the ConfigMap {} and the volumes",

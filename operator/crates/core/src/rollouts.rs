@@ -49,8 +49,8 @@ impl RolloutLimiter {
         if rollback.is_some_and(|(reason, _)| reason == reasons::OPERATOR_ROLLED_BACK) {
             // Hold the slot for a while after a rollback: the new operator's Pod template may break the other clusters
             // too.
-            let identity = observed.identity.as_ref();
-            let bad_template = identity.and_then(|identity| identity.bad_template.as_ref());
+            let persisted = observed.persisted.as_ref();
+            let bad_template = persisted.and_then(|persisted| persisted.bad_template.as_ref());
             if bad_template.is_some_and(|bad_template| bad_template.blocks_other_rollouts(now)) {
                 self.clusters.insert(name.clone());
             } else {

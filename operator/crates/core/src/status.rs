@@ -40,7 +40,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         .count();
     let voters = voters(observed).len();
     let learners = observed.member_list.as_ref().map_or(0, Vec::len) - voters;
-    let cluster_id = context.identity.cluster_id;
+    let cluster_id = context.persisted.cluster_id;
     let mut storage_versions = observed.responses().map(|response| &response.storage_version);
     let mut status = ClusterStatus {
         observed_generation: Some(observed.generation),

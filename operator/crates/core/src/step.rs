@@ -7,9 +7,9 @@ use jiff::Timestamp;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, ClusterStatus};
 
-use crate::action::{Action, IdentityChange, TaskStep};
+use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, classify};
-use crate::observation::{Identity, Observation};
+use crate::observation::{Observation, PersistedState};
 use crate::rejection::spec_rejection;
 
 /// Requeue interval while an operation is in progress.
@@ -44,7 +44,7 @@ pub(crate) struct Context<'a> {
     pub(crate) observed: &'a Observation,
     /// Empty until the cluster has an identity ConfigMap (the operator's persistent state). Rules after
     /// `bootstrap_cluster` run only if that ConfigMap exists.
-    pub(crate) identity: &'a Identity,
+    pub(crate) persisted: &'a PersistedState,
     pub(crate) now: Timestamp,
     pub(crate) health: ClusterHealth,
     /// Reason and message if the spec is rejected.
@@ -53,11 +53,11 @@ pub(crate) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(crate) fn new(spec: &'a ClusterSpec, observed: &'a Observation, now: Timestamp) -> Self {
-        static EMPTY: LazyLock<Identity> = LazyLock::new(Identity::default);
+        static EMPTY: LazyLock<PersistedState> = LazyLock::new(PersistedState::default);
         Self {
             spec,
             observed,
-            identity: observed.identity.as_ref().unwrap_or(&EMPTY),
+            persisted: observed.persisted.as_ref().unwrap_or(&EMPTY),
             now,
             health: classify(observed),
             rejection: spec_rejection(spec, observed),
@@ -142,13 +142,13 @@ impl Step {
         Self::Act { action, why }
     }
 
-    pub(crate) fn update_identity(change: IdentityChange, why: impl Into<String>) -> Self {
+    pub(crate) fn update_state(change: StateUpdate, why: impl Into<String>) -> Self {
         Self::act(Action::UpdateIdentity(change), why)
     }
 
     /// Records a change that starts the replacement of a member.
-    pub(crate) fn replace_member(name: &str, change: IdentityChange, why: String) -> Self {
-        Self::update_identity(change, why).member_operation(reasons::REPLACING_MEMBER, name)
+    pub(crate) fn replace_member(name: &str, change: StateUpdate, why: String) -> Self {
+        Self::update_state(change, why).member_operation(reasons::REPLACING_MEMBER, name)
     }
 
     /// Waits for something that is in progress.

@@ -5,8 +5,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MetaStoreTask, TaskStatus, names};
 
-use crate::action::{IdentityChange, TaskStep};
-use crate::observation::{Identity, Observation};
+use crate::action::{StateUpdate, TaskStep};
+use crate::observation::{Observation, PersistedState};
 use crate::readiness::{Readiness, condition};
 use crate::rules::tasks::task_wait_reason;
 
@@ -14,17 +14,17 @@ use crate::rules::tasks::task_wait_reason;
 ///
 /// A task restored from a namespace backup is recognized by its annotation, which holds the original task's UID. A task
 /// reapplied from Git is recognized by its name, which is recorded in the identity ConfigMap.
-pub fn is_duplicate_task(task: &MetaStoreTask, identity: Option<&Identity>) -> bool {
+pub fn is_duplicate_task(task: &MetaStoreTask, persisted: Option<&PersistedState>) -> bool {
     let metadata = &task.metadata;
     let annotated_uid =
         metadata.annotations.as_ref().and_then(|all| all.get(names::ORIGINAL_UID_ANNOTATION));
-    let uid_in_identity = identity.and_then(|identity| recorded_uid(task, identity));
+    let persisted_uid = persisted.and_then(|persisted| recorded_uid(task, persisted));
     let uid = metadata.uid.as_deref().unwrap_or_default();
-    annotated_uid.into_iter().chain(uid_in_identity).any(|original_uid| original_uid != uid)
+    annotated_uid.into_iter().chain(persisted_uid).any(|original_uid| original_uid != uid)
 }
 
-fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a String> {
-    let mut started = identity.started_tasks.iter();
+fn recorded_uid<'a>(task: &MetaStoreTask, persisted: &'a PersistedState) -> Option<&'a String> {
+    let mut started = persisted.started_tasks.iter();
     started.find(|(name, _)| Some(name) == task.metadata.name.as_ref()).map(|(_, uid)| uid)
 }
 
@@ -35,8 +35,8 @@ fn recorded_uid<'a>(task: &MetaStoreTask, identity: &'a Identity) -> Option<&'a 
 pub fn task_start_record(
     task: &MetaStoreTask,
     step: &TaskStep,
-    identity: &Identity,
-) -> Option<IdentityChange> {
+    persisted: &PersistedState,
+) -> Option<StateUpdate> {
     let is_dry_run = task.spec.undo.as_ref().is_some_and(|undo| undo.dry_run);
     if is_dry_run || matches!(step, TaskStep::Finish { .. }) {
         return None;
@@ -48,9 +48,9 @@ pub fn task_start_record(
             || spec.compact.is_some()
             || spec.move_leader.is_some()
             || spec.verify_consistency.is_some());
-    let is_needed = !is_routine && recorded_uid(task, identity).is_none();
+    let is_needed = !is_routine && recorded_uid(task, persisted).is_none();
     let uid = task.metadata.uid.clone().unwrap_or_default();
-    is_needed.then_some(IdentityChange::TaskStarted { name, uid })
+    is_needed.then_some(StateUpdate::TaskStarted { name, uid })
 }
 
 /// Returns the failure record for a started task, to be written before the task's status. `None` if no new record is
@@ -59,30 +59,31 @@ pub fn task_failure_record(
     task: &MetaStoreTask,
     step: &TaskStep,
     phase: JobPhase,
-    identity: &Identity,
-) -> Option<IdentityChange> {
-    let has_started =
-        recorded_uid(task, identity).is_some() || task_start_record(task, step, identity).is_some();
+    persisted: &PersistedState,
+) -> Option<StateUpdate> {
+    let has_started = recorded_uid(task, persisted).is_some()
+        || task_start_record(task, step, persisted).is_some();
     let is_needed = has_started
         && matches!(phase, JobPhase::Failed | JobPhase::Rejected)
-        && !has_failed(task, identity);
-    task.metadata.name.clone().filter(|_| is_needed).map(IdentityChange::TaskFailed)
+        && !has_failed(task, persisted);
+    task.metadata.name.clone().filter(|_| is_needed).map(StateUpdate::TaskFailed)
 }
 
-fn has_failed(task: &MetaStoreTask, identity: &Identity) -> bool {
-    task.metadata.name.as_ref().is_some_and(|name| identity.failed_tasks.contains(name))
+fn has_failed(task: &MetaStoreTask, persisted: &PersistedState) -> bool {
+    task.metadata.name.as_ref().is_some_and(|name| persisted.failed_tasks.contains(name))
 }
 
 /// Returns the status of a task that has not started. `cluster` is `None` if the cluster does not exist.
 pub fn pending_task_status(
     task: &MetaStoreTask,
     cluster: Option<&ClusterStatus>,
-    identity: Option<&Identity>,
+    persisted: Option<&PersistedState>,
     now: Timestamp,
 ) -> Option<TaskStatus> {
     let mut status = task.status.clone().unwrap_or_default();
-    if is_duplicate_task(task, identity) {
-        let (result, readiness) = if identity.is_some_and(|identity| has_failed(task, identity)) {
+    if is_duplicate_task(task, persisted) {
+        let (result, readiness) = if persisted.is_some_and(|persisted| has_failed(task, persisted))
+        {
             let result = "a task with this name has failed; use another name to run it again";
             (result, Readiness::stalled(reasons::ALREADY_STARTED, result))
         } else {

@@ -9,8 +9,8 @@ use metastore_operator_api::{
     UserSpec, UserStatus,
 };
 use metastore_operator_core::{
-    Identity, LoginState, MemberObservation, Observation, Probe, ProbeResponse, may_change_users,
-    user_status, user_wait_reason,
+    LoginState, MemberObservation, Observation, PersistedState, Probe, ProbeResponse,
+    may_change_users, user_status, user_wait_reason,
 };
 
 fn spec() -> ClusterSpec {
@@ -31,7 +31,7 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         ..MemberObservation::default()
     };
     let observed = Observation {
-        identity: Some(Identity { cluster_id: Some(7), ..Identity::default() }),
+        persisted: Some(PersistedState { cluster_id: Some(7), ..PersistedState::default() }),
         member_list: Some(Vec::new()),
         login: LoginState::Operator,
         members: vec![member(false)],
@@ -46,7 +46,7 @@ fn users_are_synced_only_when_the_operator_manages_the_cluster() {
         |observed| observed.is_deleting = true,
         |observed| observed.login = LoginState::OnlyRoot,
         |observed| observed.member_list = None,
-        |observed| observed.identity.as_mut().unwrap().cluster_id = Some(8),
+        |observed| observed.persisted.as_mut().unwrap().cluster_id = Some(8),
     ];
     for (number, change) in changes.iter().enumerate() {
         let mut observed = observed.clone();

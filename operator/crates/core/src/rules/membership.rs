@@ -6,7 +6,7 @@ use std::time::Duration;
 use metastore_operator_api::MemberState;
 use metastore_operator_api::conditions::{MEMBERS_SPREAD, reasons};
 
-use crate::action::{Action, IdentityChange, StartMode};
+use crate::action::{Action, StartMode, StateUpdate};
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of, listed_name, observed_member};
 use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
@@ -34,11 +34,11 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
     if members >= desired || context.health != ClusterHealth::Healthy {
         return None;
     }
-    let change = IdentityChange::SetPendingMember(Some(observed.next_member_name.clone()));
+    let change = StateUpdate::SetPendingMember(Some(observed.next_member_name.clone()));
     let why = format!("the member count is {members}, and the spec requires {desired}");
     // Omit the new member's name from the operation: the name changes on every pass until it is recorded, which would
     // churn the status.
-    Some(Step::update_identity(change, why).cluster_operation(member_add_reason(context)))
+    Some(Step::update_state(change, why).cluster_operation(member_add_reason(context)))
 }
 
 /// Adds the pending member to the cluster and starts it.
@@ -47,9 +47,9 @@ pub(crate) fn add_voter(context: &Context<'_>) -> Option<Step> {
 /// created twice.
 pub(crate) fn start_new_member(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let name = context.identity.pending_member.as_ref()?;
+    let name = context.persisted.pending_member.as_ref()?;
     let is_needed = observed.member_list.as_ref()?.len() < desired_voters(context);
-    let clear_pending = |why| Step::update_identity(IdentityChange::SetPendingMember(None), why);
+    let clear_pending = |why| Step::update_state(StateUpdate::SetPendingMember(None), why);
     let step = match (list_entry_by_name(observed, name), observed.member(name)) {
         // The servers reject a new member while a voter is down, so the voter must recover or be replaced first.
         (None, None) if is_needed && context.health != ClusterHealth::Healthy => return None,
@@ -233,8 +233,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
     let step = if is_drained || is_replacement_counted(context, name) {
         Step::act(Action::remove_member(voter.id, name), why)
     } else if is_under_replacement_limit(context) {
-        let change = IdentityChange::ReplacementStarted(name.to_owned());
-        Step::update_identity(change, why)
+        let change = StateUpdate::ReplacementStarted(name.to_owned());
+        Step::update_state(change, why)
     } else {
         let limit = policy.max_per_hour;
         let why = format!(
@@ -250,8 +250,8 @@ pub(crate) fn replace_failed_voter(context: &Context<'_>) -> Option<Step> {
 fn is_membership_stable(context: &Context<'_>) -> bool {
     context.health == ClusterHealth::Healthy
         && voters(context.observed).len() == desired_voters(context)
-        && context.identity.member_to_replace.is_none()
-        && context.identity.pending_member.is_none()
+        && context.persisted.member_to_replace.is_none()
+        && context.persisted.pending_member.is_none()
 }
 
 /// Replaces members whose PVCs were deleted, one at a time. Kubernetes keeps such a volume until its Pod
@@ -260,7 +260,7 @@ pub(crate) fn replace_for_deleted_claim(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     let leaving = observed.members.iter().filter(|m| is_claim_terminating(m));
     let name = &prefer_follower(observed, leaving.filter(|_| is_membership_stable(context)))?.name;
-    let change = IdentityChange::SetMemberToReplace(Some(name.clone()));
+    let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} will be deleted with its Pod: adding a new member first");
     Some(Step::replace_member(name, change, why))
@@ -275,7 +275,7 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
     }
     let stranded = observed.members.iter().filter(|m| is_volume_stranded(observed, m));
     let name = &prefer_follower(observed, stranded)?.name;
-    let change = IdentityChange::Relocate(name.clone());
+    let change = StateUpdate::Relocate(name.clone());
     let why = format!("the volume of {name} is pinned to a cordoned node: adding a new member");
     Some(Step::replace_member(name, change, why))
 }
@@ -284,7 +284,7 @@ pub(crate) fn replace_for_cordoned_node(context: &Context<'_>) -> Option<Step> {
 /// restarts can run.
 fn may_relocate(context: &Context<'_>) -> bool {
     let policy = &context.spec.recovery.member_replacement;
-    let abandoned_at = context.identity.relocation_abandoned_at;
+    let abandoned_at = context.persisted.relocation_abandoned_at;
     policy.enabled
         && policy.max_per_hour > 0
         && abandoned_at.is_none_or(|at| context.has_elapsed(at, context.catch_up_timeout()))
@@ -293,8 +293,8 @@ fn may_relocate(context: &Context<'_>) -> bool {
 /// Cancels a relocation if it is no longer needed or the new member is stuck. The learner is then surplus, so
 /// `start_new_member` or `promote_learner` removes it.
 pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
-    let (observed, identity) = (context.observed, context.identity);
-    let name = identity.member_to_replace.as_ref().filter(|_| identity.is_relocating)?;
+    let (observed, persisted) = (context.observed, context.persisted);
+    let name = persisted.member_to_replace.as_ref().filter(|_| persisted.is_relocating)?;
     list_entry_by_name(observed, name)?;
     // Once the new member has been promoted, it is too late to cancel: the old member is removed instead.
     if voters(observed).len() >= desired_voters(context) {
@@ -303,7 +303,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     let learners = observed.member_list.iter().flatten().filter(|listed| listed.is_learner);
     if learners.filter_map(|m| observed_member(observed, m)).any(|m| is_learner_stuck(context, m)) {
         let why = format!("the replacement of {name} is stuck: keeping {name} for now");
-        let step = Step::update_identity(IdentityChange::RelocationAbandoned, why);
+        let step = Step::update_state(StateUpdate::RelocationAbandoned, why);
         return Some(step.degraded(reasons::LEARNER_STUCK));
     }
     // Placement is unknown while the Pod is being recreated, and until a restarted operator has listed the nodes.
@@ -313,7 +313,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     });
     let is_needed = shares_domain_with_quorum
         || (is_volume_stranded(observed, member) && has_spare_node(context));
-    let cancel = Action::UpdateIdentity(IdentityChange::SetMemberToReplace(None));
+    let cancel = Action::UpdateIdentity(StateUpdate::SetMemberToReplace(None));
     (!is_needed || !may_relocate(context)).then(|| {
         Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
     })
@@ -327,9 +327,9 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let domains = domains_with_quorum(context);
-    let attempts = context.identity.rebalance_attempts;
+    let attempts = context.persisted.rebalance_attempts;
     if domains.is_empty() {
-        let reset = Action::UpdateIdentity(IdentityChange::Rebalance(None));
+        let reset = Action::UpdateIdentity(StateUpdate::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
@@ -345,7 +345,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     }
     let domain = domains.iter().find(|domain| can_rebalance(context, domain))?;
     let name = &prefer_follower(observed, domain.members.iter().copied())?.name;
-    let change = IdentityChange::Rebalance(Some(name.clone()));
+    let change = StateUpdate::Rebalance(Some(name.clone()));
     let why = format!("{} holds a quorum: replacing {name} with a member elsewhere", domain.value);
     Some(Step::replace_member(name, change, why))
 }
@@ -373,9 +373,9 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let change = if is_replacement_counted(context, name) {
-        IdentityChange::SetMemberToReplace(Some(name.clone()))
+        StateUpdate::SetMemberToReplace(Some(name.clone()))
     } else if is_under_replacement_limit(context) {
-        IdentityChange::ReplacementStarted(name.clone())
+        StateUpdate::ReplacementStarted(name.clone())
     } else {
         return None;
     };
@@ -397,7 +397,7 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     };
     let candidates = observed.members.iter().filter(has_other_class);
     let name = &prefer_follower(observed, candidates.filter(|_| may_start))?.name;
-    let change = IdentityChange::SetMemberToReplace(Some(name.clone()));
+    let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
         format!("the volume of {name} has a different storage class: adding a new member first");
     Some(Step::replace_member(name, change, why))
@@ -406,10 +406,10 @@ pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
 /// Marks a replacement as finished once the old member has left the cluster.
 pub(crate) fn finish_replacement(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let name = context.identity.member_to_replace.as_ref()?;
+    let name = context.persisted.member_to_replace.as_ref()?;
     let has_left = observed.member_list.is_some() && list_entry_by_name(observed, name).is_none();
-    let change = IdentityChange::SetMemberToReplace(None);
-    has_left.then(|| Step::update_identity(change, format!("{name} was replaced")))
+    let change = StateUpdate::SetMemberToReplace(None);
+    has_left.then(|| Step::update_state(change, format!("{name} was replaced")))
 }
 
 /// Corrects a stale peer URL, which occurs when the MetaStoreCluster is recreated over the same volumes with a
@@ -458,7 +458,7 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();
-    let member_to_replace = context.identity.member_to_replace.as_deref();
+    let member_to_replace = context.persisted.member_to_replace.as_deref();
     let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
     voters(observed).into_iter().min_by_key(|voter| {
         let member = observed_member(observed, voter);

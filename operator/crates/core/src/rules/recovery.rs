@@ -3,7 +3,7 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{CorruptPolicy, JobPhase, RecoverQuorumTask};
 
-use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, StartMode, TaskStep};
+use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, StartMode, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, observed_member};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
@@ -19,11 +19,11 @@ use crate::step::{Context, Scope, Step};
 /// survivor's disk may turn out to be lost too, and the user may then name another member.
 pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let survivor = context.identity.survivor.as_ref()?;
+    let survivor = context.persisted.survivor.as_ref()?;
     let finish = || {
         // Finish the task first: an unfinished task would force another recovery when the survivor restarts.
         let result = format!("{survivor} is serving; scaling back up");
-        let clear = || Action::UpdateIdentity(IdentityChange::SetSurvivor(None));
+        let clear = || Action::UpdateIdentity(StateUpdate::SetSurvivor(None));
         let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(clear), "the survivor is serving as the only member")
     };
@@ -144,7 +144,7 @@ fn finish_survivor_task(
 /// removed. If the member list is unavailable, the StatefulSet is recreated, because that may restore the quorum.
 pub(crate) fn recreate_stateful_set(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let pending = context.identity.pending_member.as_ref();
+    let pending = context.persisted.pending_member.as_ref();
     let mut claims = observed.orphan_claims.iter();
     let name = claims.find(|name| Some(*name) != pending)?;
     if observed.member_list.is_none() || list_entry_by_name(observed, name).is_some() {
@@ -188,7 +188,7 @@ fn begin_recovery(
         );
     }
     let why = format!("the task {} names a survivor", task.name);
-    if let Some(previous) = &context.identity.survivor {
+    if let Some(previous) = &context.persisted.survivor {
         let result = format!("superseded: {why} ({})", request.survivor);
         let action = finish_survivor_task(context.observed, previous, JobPhase::Failed, result);
         if let Some(action) = action {
@@ -198,14 +198,14 @@ fn begin_recovery(
     if task.status.phase == JobPhase::Pending {
         return Step::act(Action::task(&task.name, TaskStep::Begin), why);
     }
-    let change = IdentityChange::SetSurvivor(Some(request.survivor.clone()));
-    Step::update_identity(change, why).member_operation(reasons::QUORUM_LOST, &request.survivor)
+    let change = StateUpdate::SetSurvivor(Some(request.survivor.clone()));
+    Step::update_state(change, why).member_operation(reasons::QUORUM_LOST, &request.survivor)
 }
 
 /// Returns why the recovery request is invalid, or `None` if it is valid.
 fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Option<String> {
     let name = &request.survivor;
-    let cluster_id = context.identity.cluster_id;
+    let cluster_id = context.persisted.cluster_id;
     let cluster_id = cluster_id.map(|id| format!("{id:x}")).unwrap_or_default();
     if request.accept_data_loss != cluster_id {
         return Some(format!("acceptDataLoss must be the id of the cluster, {cluster_id}"));

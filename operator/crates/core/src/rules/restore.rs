@@ -5,7 +5,7 @@ use std::time::Duration;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{DEFAULT_BUMP_REVISION, JobPhase, names};
 
-use crate::action::{Action, IdentityChange, TaskStep};
+use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::job::JobState;
 use crate::observation::{LoginState, MemberObservation, MemberPhase, Observation, RestoreRecord};
@@ -25,15 +25,15 @@ const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
     // If the identity ConfigMap is lost mid-restore, `create_identity` waits for manual intervention.
-    observed.identity.as_ref()?;
-    let step = match &context.identity.restore {
+    observed.persisted.as_ref()?;
+    let step = match &context.persisted.restore {
         Some(record) if record.is_retiring_members => {
             let step = stop_members(observed, None).or_else(|| retire_members(observed, None));
             step.unwrap_or_else(|| {
                 if observed.members.is_empty() {
-                    let change = IdentityChange::Rebootstrap(observed.next_member_name.clone());
+                    let change = StateUpdate::Rebootstrap(observed.next_member_name.clone());
                     let why = "bootstrapping the cluster from the backup";
-                    Step::update_identity(change, why)
+                    Step::update_state(change, why)
                 } else {
                     Step::hold(Scope::Cluster, "the old members are being deleted")
                 }
@@ -41,7 +41,7 @@ pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
         }
         // The seed must restart with the regular template before the restore is complete.
         Some(_) if observed.members.iter().any(has_restored_but_not_restarted) => return None,
-        Some(record) if context.identity.cluster_id.is_some() && has_seed_restarted(observed) => {
+        Some(record) if context.persisted.cluster_id.is_some() && has_seed_restarted(observed) => {
             finish(observed, record)
         }
         _ => run_preflight_checks(context)?,
@@ -71,8 +71,8 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         let why = "the task cannot run; nothing was changed";
         Some(Step::act(Action::finish_task(&task.name, phase, result), why))
     };
-    let record = context.identity.restore.as_ref();
-    let cluster_id = context.identity.cluster_id.or(record.map(|record| record.cluster_id));
+    let record = context.persisted.restore.as_ref();
+    let cluster_id = context.persisted.cluster_id.or(record.map(|record| record.cluster_id));
     let cluster_id = cluster_id?;
     if request.accept_data_loss != format!("{cluster_id:x}") {
         let result = format!("acceptDataLoss must be the id of the cluster, {cluster_id:x}");
@@ -131,7 +131,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     let status_revisions = observed.previous_status.members.iter().filter_map(|m| m.revision);
     let backup_revision = observed.backups.last_complete.iter().map(|(_, revision, _)| *revision);
     let newest = live_revisions.chain(status_revisions).chain(backup_revision).max().unwrap_or(0);
-    let change = IdentityChange::RestoreStarted(Box::new(RestoreRecord {
+    let change = StateUpdate::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
         cluster_id,
         storage_bytes: observed.desired_storage_bytes,
@@ -141,7 +141,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         is_retiring_members: true,
     }));
     let why = "the backup is verified: retiring the members";
-    Some(Step::update_identity(change, why))
+    Some(Step::update_state(change, why))
 }
 
 /// Whether the status has reported a lost quorum for at least `QUORUM_LOSS_TIMEOUT`.
@@ -171,7 +171,7 @@ fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
         let result = format!("{artifact} is restored; scaling back up");
         Action::finish_task(&record.task, JobPhase::Succeeded, result)
     } else {
-        Action::UpdateIdentity(IdentityChange::RestoreFinished)
+        Action::UpdateIdentity(StateUpdate::RestoreFinished)
     };
     Step::act(action, "the restored cluster is serving")
 }

@@ -5,9 +5,7 @@ use std::time::Duration;
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::names;
 
-use crate::action::{
-    Action, FORCE_NEW_CLUSTER_HASH, IdentityChange, PASSWORD_RESET_TEMPLATE_PREFIX,
-};
+use crate::action::{Action, FORCE_NEW_CLUSTER_HASH, PASSWORD_RESET_TEMPLATE_PREFIX, StateUpdate};
 use crate::classify::ClusterHealth;
 use crate::observation::{
     AlarmKind, BadTemplate, MemberObservation, MemberPhase, Observation, PodObservation,
@@ -103,13 +101,13 @@ fn has_temporary_template(member: &MemberObservation) -> bool {
 
 /// Whether the pending restarts are caused by an operator upgrade rather than by a spec change.
 pub fn is_operator_upgrade_rollout(observed: &Observation) -> bool {
-    let Some(identity) = &observed.identity else {
+    let Some(persisted) = &observed.persisted else {
         return false;
     };
-    let good_template = identity.good_template.as_ref();
+    let good_template = persisted.good_template.as_ref();
     let is_outdated =
         |m: &MemberObservation| is_outdated(observed, m) && !has_temporary_template(m);
-    identity.good_spec.as_ref() == Some(&observed.serialized_spec)
+    persisted.good_spec.as_ref() == Some(&observed.serialized_spec)
         && good_template.is_none_or(|good_template| *good_template != observed.serialized_template)
         && observed.members.iter().any(is_outdated)
 }
@@ -129,17 +127,14 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
         && observed.rollback.is_none()
         && voters(observed).len() == desired_voters(context)
         && observed.members.iter().all(is_updated);
-    let identity = context.identity;
-    let is_recorded = identity.good_spec.as_ref() == Some(&observed.serialized_spec)
-        && identity.good_template.as_ref() == Some(&observed.serialized_template)
-        && identity.bad_template.is_none();
+    let persisted = context.persisted;
+    let is_recorded = persisted.good_spec.as_ref() == Some(&observed.serialized_spec)
+        && persisted.good_template.as_ref() == Some(&observed.serialized_template)
+        && persisted.bad_template.is_none();
     if !is_good || is_recorded {
         return None;
     }
-    Some(Step::update_identity(
-        IdentityChange::RecordGoodSpec,
-        "all members are serving with this spec",
-    ))
+    Some(Step::update_state(StateUpdate::RecordGoodSpec, "all members are serving with this spec"))
 }
 
 /// Rolls back to the last known good template if the first member to get a new template stops serving. The member keeps
@@ -160,9 +155,9 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     };
     let member = observed.members.iter().find(has_failed)?;
     let name = &member.name;
-    let previous = context.identity.bad_template.as_ref();
+    let previous = context.persisted.bad_template.as_ref();
     let previous = previous.filter(|bad| bad.matches_desired(observed));
-    let change = IdentityChange::BadTemplate(BadTemplate {
+    let change = StateUpdate::BadTemplate(BadTemplate {
         generation: observed.generation,
         template_hash: observed.desired_template_hash.clone(),
         first_failure: previous.map_or(context.now, |bad| bad.first_failure),
@@ -174,7 +169,7 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
         ),
     });
     let why = format!("{name} is not serving with the new template: rolling back");
-    Some(Step::update_identity(change, why).member_operation(reasons::ROLLING_UPDATE, name))
+    Some(Step::update_state(change, why).member_operation(reasons::ROLLING_UPDATE, name))
 }
 
 fn is_in_setup(pod: &PodObservation) -> bool {

@@ -3,7 +3,7 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{JobPhase, names};
 
-use crate::action::{Action, IdentityChange, StartMode};
+use crate::action::{Action, StartMode, StateUpdate};
 use crate::classify::list_entry_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{is_pending_on_old_storage_class, with_down_reason};
@@ -27,7 +27,7 @@ pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
 /// ConfigMap if it was lost.
 pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let Some(identity) = &observed.identity else {
+    let Some(persisted) = &observed.persisted else {
         let step = start_orphaned_member(observed);
         return Some(step.unwrap_or_else(|| {
             if observed.members.is_empty() {
@@ -37,17 +37,17 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
             }
         }));
     };
-    if identity.cluster_id.is_some() {
+    if persisted.cluster_id.is_some() {
         return None;
     }
-    let step = match observed.member(&identity.seed) {
+    let step = match observed.member(&persisted.seed) {
         Some(seed) => start_seed(context, seed),
         None => Step::act(
-            Action::create_member(&identity.seed, StartMode::Bootstrap),
+            Action::create_member(&persisted.seed, StartMode::Bootstrap),
             "bootstrapping the cluster with its first member",
         ),
     };
-    Some(step.member_operation(reasons::BOOTSTRAPPING, &identity.seed))
+    Some(step.member_operation(reasons::BOOTSTRAPPING, &persisted.seed))
 }
 
 /// Starts members that have a PVC but no StatefulSet, until one reports its cluster id. This cannot bootstrap a second
@@ -162,8 +162,8 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
                 "the first member is serving: configuring it to start only with existing data",
             )
         } else {
-            Step::update_identity(
-                IdentityChange::RecordClusterId(response.cluster_id),
+            Step::update_state(
+                StateUpdate::RecordClusterId(response.cluster_id),
                 "the first member is serving",
             )
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 use metastore_operator_api::NospacePolicy;
 use metastore_operator_api::conditions::reasons;
 
-use crate::action::{Action, IdentityChange};
+use crate::action::{Action, StateUpdate};
 use crate::classify::ClusterHealth;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
 use crate::queries::{is_pod_current, prefer_follower, voting_members};
@@ -57,7 +57,7 @@ fn compactable_revision(context: &Context<'_>) -> Option<i64> {
 /// Compacts a store that is approaching its quota, so that writes never fail because of history alone. It records the
 /// current revision first, and compacts up to that revision later.
 pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
-    let (observed, identity) = (context.observed, context.identity);
+    let (observed, persisted) = (context.observed, context.persisted);
     let mut revision = compactable_revision(context)?;
     // Compacting what has not been archived would leave a gap in the archive.
     if context.spec.history.is_some() {
@@ -65,16 +65,16 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         revision = revision.min(archived_revisions.max().unwrap_or(0));
     }
     let used_percent = quota_used_percent(observed);
-    let threshold = compaction_threshold(identity.live_data_percent);
+    let threshold = compaction_threshold(persisted.live_data_percent);
     let should_compact = context.spec.config.compaction.retention != "0"
         && used_percent >= threshold
         && observed.alarm(AlarmKind::Nospace).is_none()
         // An unfinished undo task needs the MVCC history that a compaction would discard.
         && !observed.tasks.iter().any(|task| task.spec.undo.is_some());
-    let plan = |revision| Action::UpdateIdentity(IdentityChange::PlanCompaction(revision));
+    let plan = |revision| Action::UpdateIdentity(StateUpdate::PlanCompaction(revision));
     let why = "the store is approaching its quota: compacting its history";
-    match identity.planned_compaction {
-        None if should_compact && revision > identity.compacted_revision => {
+    match persisted.planned_compaction {
+        None if should_compact && revision > persisted.compacted_revision => {
             Some(Step::act(plan(Some(revision)), why))
         }
         Some(_) if !should_compact => Some(Step::act(plan(None), "no early compaction is needed")),
@@ -82,8 +82,8 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
             Some(Step::act(Action::CompactForSpace { revision }, why))
         }
         None if compaction_threshold(used_percent) < threshold => {
-            let change = IdentityChange::UsageDropped(used_percent);
-            Some(Step::update_identity(change, "the store has shrunk"))
+            let change = StateUpdate::UsageDropped(used_percent);
+            Some(Step::update_state(change, "the store has shrunk"))
         }
         _ => None,
     }
@@ -100,27 +100,27 @@ fn compaction_threshold(live_data_percent: u64) -> u64 {
 /// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise expands the volumes. The
 /// quota counts data rather than file size, so no defragmentation is needed.
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
-    let (observed, identity) = (context.observed, context.identity);
+    let (observed, persisted) = (context.observed, context.persisted);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
-        let finish = Action::UpdateIdentity(IdentityChange::ReclaimFinished);
-        return identity.reclaim_started_at.map(|_| Step::act(finish, "all alarms are cleared"));
+        let finish = Action::UpdateIdentity(StateUpdate::ReclaimFinished);
+        return persisted.reclaim_started_at.map(|_| Step::act(finish, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;
     let act =
         |action, why| Some(Step::act(action, why).cluster_operation(reasons::RECLAIMING_SPACE));
-    let planned_revision = identity.planned_compaction.map(|(revision, _)| revision);
+    let planned_revision = persisted.planned_compaction.map(|(revision, _)| revision);
     let compact = Action::CompactForSpace { revision: planned_revision.unwrap_or(revision) };
-    let Some(compacted_at) = identity.reclaim_started_at else {
+    let Some(compacted_at) = persisted.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
     // The size that a member reports can be up to twice the size that it checks against the quota. The disarm threshold
     // is therefore relative to the peak usage reported when the alarm was raised.
-    let peak_usage_percent = identity.peak_usage_percent.clamp(100, 200);
+    let peak_usage_percent = persisted.peak_usage_percent.clamp(100, 200);
     if quota_used_percent(observed) < peak_usage_percent * DISARM_BELOW_PERCENT / 100 {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
     // A full store accepts only deletions, so a newer revision means that keys were deleted.
-    if revision > identity.compacted_revision
+    if revision > persisted.compacted_revision
         && context.has_elapsed(compacted_at, RECOMPACT_INTERVAL)
     {
         return act(compact, "keys were deleted from the full store: compacting again");

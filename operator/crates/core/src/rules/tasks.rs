@@ -5,7 +5,7 @@ use std::time::Duration;
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{ClusterStatus, JobPhase, MirrorPhase, TaskSpec};
 
-use crate::action::{Action, IdentityChange, TaskStep};
+use crate::action::{Action, StateUpdate, TaskStep};
 use crate::classify::{ClusterHealth, is_healthy, observed_member};
 use crate::damage::damage;
 use crate::observation::{LoginState, MemberObservation, TaskObservation};
@@ -254,10 +254,10 @@ fn replace_member(context: &Context<'_>, task: &TaskObservation, member: &str) -
         let result = format!("{member} was replaced");
         return Some(finish(task, JobPhase::Succeeded, result));
     }
-    if context.identity.member_to_replace.as_deref() == Some(member) {
+    if context.persisted.member_to_replace.as_deref() == Some(member) {
         return None;
     }
-    let change = IdentityChange::SetMemberToReplace(Some(member.to_owned()));
+    let change = StateUpdate::SetMemberToReplace(Some(member.to_owned()));
     let why = format!("task {}: adding a new member first", task.name);
     Some(Step::replace_member(member, change, why))
 }

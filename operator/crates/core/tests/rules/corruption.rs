@@ -44,7 +44,7 @@ impl Reconciler {
     #[track_caller]
     fn assert_replaces_after(&mut self, seconds: u64, name: &str) {
         let start_replacement =
-            Action::UpdateIdentity(IdentityChange::ReplacementStarted(name.into()));
+            Action::UpdateIdentity(StateUpdate::ReplacementStarted(name.into()));
         assert_eq!(self.reconcile_after(seconds).action, start_replacement);
     }
 
@@ -157,7 +157,7 @@ fn no_member_is_removed_while_another_one_repairs_itself() {
 fn intact_member_is_kept_while_another_is_corrupt() {
     let mut reconciler = Reconciler::new(4);
     reconciler.spec.replicas = 3;
-    reconciler.observed.identity.as_mut().unwrap().member_to_replace = Some("m2".into());
+    reconciler.observed.persisted.as_mut().unwrap().member_to_replace = Some("m2".into());
     reconciler.corrupt(4, DISK_FAILING);
     reconciler.assert_waits_after(0);
     reconciler.observed.members[3] = member(4);

@@ -15,9 +15,10 @@ use metastore_operator_api::{
 };
 use metastore_operator_core::{
     Action, Alarm, AlarmKind, BackupUnavailable, BadTemplate, ClaimObservation, Decision,
-    EffectiveSpec, Identity, IdentityChange, JobState, ListedMember, LoginState, MemberObservation,
-    MemberPhase, Observation, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter,
-    SpecContext, StartMode, TaskObservation, TaskStep, change_identity, decide, task_wait_reason,
+    EffectiveSpec, JobState, ListedMember, LoginState, MemberObservation, MemberPhase, Observation,
+    PersistedState, PodObservation, Probe, ProbeResponse, RestoreRecord, RolloutLimiter,
+    SpecContext, StartMode, StateUpdate, TaskObservation, TaskStep, change_state, decide,
+    task_wait_reason,
 };
 
 mod corruption;
@@ -44,12 +45,12 @@ fn healthy_cluster(replicas: u64) -> (ClusterSpec, Observation) {
     let observed = Observation {
         cluster: "c".into(),
         namespace: "n".into(),
-        identity: Some(Identity {
+        persisted: Some(PersistedState {
             seed: "m1".into(),
             cluster_id: Some(7),
             good_spec: Some(String::new()),
             good_template: Some(String::new()),
-            ..Identity::default()
+            ..PersistedState::default()
         }),
         members,
         member_list: Some(list),
@@ -139,9 +140,9 @@ fn condition_of(decision: &Decision, kind: &str) -> (String, String) {
 
 /// The operator compacted the full store a minute ago, and nothing has changed since.
 fn set_recently_compacted(observed: &mut Observation) {
-    let identity = observed.identity.as_mut().unwrap();
-    identity.reclaim_started_at = Some(ago(60));
-    identity.compacted_revision = 100;
+    let persisted = observed.persisted.as_mut().unwrap();
+    persisted.reclaim_started_at = Some(ago(60));
+    persisted.compacted_revision = 100;
 }
 
 fn is_wait(decision: &Decision) -> bool {
@@ -153,15 +154,15 @@ fn next_action(spec: &ClusterSpec, observed: &Observation) -> Action {
 }
 
 #[track_caller]
-fn next_change(spec: &ClusterSpec, observed: &Observation) -> IdentityChange {
+fn next_change(spec: &ClusterSpec, observed: &Observation) -> StateUpdate {
     let action = next_action(spec, observed);
     let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
     change
 }
 
-fn apply_change(observed: &mut Observation, change: &IdentityChange, now: Timestamp) {
-    let identity = observed.identity.clone().unwrap();
-    observed.identity = Some(change_identity(identity, change, observed, now));
+fn apply_change(observed: &mut Observation, change: &StateUpdate, now: Timestamp) {
+    let persisted = observed.persisted.clone().unwrap();
+    observed.persisted = Some(change_state(persisted, change, observed, now));
 }
 
 #[track_caller]
@@ -277,7 +278,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         (
             |_, observed| {
                 observed.bootstrap_artifact = Some(Err(BackupUnavailable::NotFound("b".into())));
-                observed.identity.as_mut().unwrap().cluster_id = None;
+                observed.persisted.as_mut().unwrap().cluster_id = None;
             },
             "InvalidSpec",
             "there is no MetaStoreBackup b",
@@ -285,7 +286,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         (
             |_, observed| {
                 observed.bootstrap_artifact = Some(Ok("n/c/7/old.db".into()));
-                observed.identity.as_mut().unwrap().restored_from = Some(String::new());
+                observed.persisted.as_mut().unwrap().restored_from = Some(String::new());
             },
             "InvalidSpec",
             "To restore n/c/7/old.db instead",
@@ -370,7 +371,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
     assert!(rollouts.may_roll(&b, &spec, &observed, later), "cluster a has finished its rollout");
     // Cluster `a` has rolled back the new template, so cluster `b` must not get it.
     updated.rollback = Some(("OperatorRolledBack".into(), String::new()));
-    updated.identity.as_mut().unwrap().bad_template =
+    updated.persisted.as_mut().unwrap().bad_template =
         Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
     assert!(rollouts.may_roll(&a, &spec, &updated, later));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
@@ -392,12 +393,12 @@ fn stale_restore_step_is_a_no_op() {
         min_revision: 5,
         is_retiring_members: true,
     };
-    let identity_before = observed.identity.clone().unwrap();
+    let state_before = observed.persisted.clone().unwrap();
     for stale_change in
-        [IdentityChange::Rebootstrap("m9".into()), IdentityChange::RestoreStarted(Box::new(record))]
+        [StateUpdate::Rebootstrap("m9".into()), StateUpdate::RestoreStarted(Box::new(record))]
     {
-        let changed = change_identity(identity_before.clone(), &stale_change, &observed, now());
-        assert_eq!(changed, identity_before);
+        let changed = change_state(state_before.clone(), &stale_change, &observed, now());
+        assert_eq!(changed, state_before);
     }
 }
 
@@ -421,7 +422,7 @@ fn rejected_action_does_not_block_other_actions() {
         [
             Action::ApplySharedObjects,
             Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 },
-            Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into())),
+            Action::UpdateIdentity(StateUpdate::ReplacementStarted("m3".into())),
         ]
     );
 }
@@ -561,7 +562,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
 #[test]
 fn members_are_started_to_recover_a_lost_identity() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.identity = None;
+    observed.persisted = None;
     observed.member_list = None;
     let mut members = std::mem::take(&mut observed.members);
     observed.orphan_claims = vec!["m1".into(), "m2".into(), "m3".into()];
@@ -582,7 +583,7 @@ fn members_are_started_to_recover_a_lost_identity() {
 #[test]
 fn deleted_identity_is_rebuilt_from_member_responses() {
     let (spec, mut observed) = healthy_cluster(3);
-    observed.identity = None;
+    observed.persisted = None;
     assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
     response_mut(&mut observed.members[2]).cluster_id = 8;
     assert_waits(&spec, &observed);
@@ -711,9 +712,9 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     observed.tasks = vec![recovery_task("7", "m1")];
     assert_eq!(next_task_step(&spec, &observed), TaskStep::Begin);
     observed.tasks[0].status.phase = JobPhase::Running;
-    assert_eq!(next_change(&spec, &observed), IdentityChange::SetSurvivor(Some("m1".into())));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetSurvivor(Some("m1".into())));
     // All other members are stopped before the survivor forces a new cluster.
-    observed.identity.as_mut().unwrap().survivor = Some("m1".into());
+    observed.persisted.as_mut().unwrap().survivor = Some("m1".into());
     assert_eq!(next_action(&spec, &observed), Action::Scale { name: "m2".into(), replicas: 0 });
     for id in 2..=observed.members.len() {
         observed.members[id - 1].desired_replicas = 0;
@@ -734,7 +735,7 @@ fn quorum_recovery_requires_the_cluster_id_as_confirmation() {
     assert!(is_failed && name != "other", "{:?}", decision.action);
     observed.tasks.remove(0);
     observed.tasks[0].status.phase = JobPhase::Running;
-    assert_eq!(next_change(&spec, &observed), IdentityChange::SetSurvivor(Some("m2".into())));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetSurvivor(Some("m2".into())));
 }
 
 /// Clients cannot write until the alarm is cleared, and the member may be down for hours.
@@ -837,7 +838,7 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     let action = next_action(&spec, &observed);
     assert!(matches!(action, Action::Task { .. }), "{action:?}");
     // Clients have deleted keys since the last compaction.
-    observed.identity.as_mut().unwrap().compacted_revision = 99;
+    observed.persisted.as_mut().unwrap().compacted_revision = 99;
     let compaction = Action::CompactForSpace { revision: 100 };
     assert_eq!(next_action(&spec, &observed), compaction);
 }
@@ -860,8 +861,8 @@ fn corrupt_member_is_fenced_and_replaced() {
     for member in &mut observed.members[..2] {
         member.pod.as_mut().unwrap().is_ready = true;
     }
-    assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
-    observed.identity.as_mut().unwrap().replacements = vec![("m3".into(), now())];
+    assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
+    observed.persisted.as_mut().unwrap().replacements = vec![("m3".into(), now())];
     assert_eq!(next_action(&spec, &observed), Action::RemoveMember { id: 3, name: "m3".into() });
 }
 
@@ -878,10 +879,10 @@ fn replacements_are_rate_limited_per_hour() {
     let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Degraded", "True", "ReplacementRateLimited");
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
 
@@ -908,7 +909,7 @@ fn with_failing_canary(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Obse
 
 fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
     match &decision.action {
-        Action::UpdateIdentity(IdentityChange::BadTemplate(bad)) => Some(bad),
+        Action::UpdateIdentity(StateUpdate::BadTemplate(bad)) => Some(bad),
         _ => None,
     }
 }
@@ -933,7 +934,7 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
     observed.serialized_template = "new".into();
     observed.desired_template_hash = "new".into();
     for good_template in [Some(String::new()), None] {
-        observed.identity.as_mut().unwrap().good_template = good_template;
+        observed.persisted.as_mut().unwrap().good_template = good_template;
         observed.must_defer_rollout = true;
         let decision = assert_waits(&spec, &observed);
         let mut conditions = decision.status.conditions.iter();
@@ -1006,7 +1007,7 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     let (mut spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 86_400);
-    assert_eq!(next_change(&spec, &observed), IdentityChange::ReplacementStarted("m3".into()));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
     spec.recovery.member_replacement.enabled = false;
     let decision = assert_waits(&spec, &observed);
     let mut conditions = decision.status.conditions.iter();
@@ -1033,17 +1034,17 @@ fn make_slow(observed: &mut Observation, id: usize) {
 #[test]
 fn persistently_slow_member_gets_a_replacement_before_removal() {
     let (spec, mut observed) = with_slow_member(1801);
-    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m3".into()));
+    let start_replacement = Action::UpdateIdentity(StateUpdate::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, start_replacement);
     assert_condition(&decision, "Degraded", "True", "MemberSlow");
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
-    let identity = observed.identity.as_mut().unwrap();
-    identity.replacements = vec![("m3".into(), now())];
-    let replace_m3 = IdentityChange::SetMemberToReplace(Some("m3".into()));
+    let persisted = observed.persisted.as_mut().unwrap();
+    persisted.replacements = vec![("m3".into(), now())];
+    let replace_m3 = StateUpdate::SetMemberToReplace(Some("m3".into()));
     assert_eq!(next_change(&spec, &observed), replace_m3);
-    observed.identity.as_mut().unwrap().member_to_replace = Some("m3".into());
-    let add_member = IdentityChange::SetPendingMember(Some("c-fresh".into()));
+    observed.persisted.as_mut().unwrap().member_to_replace = Some("m3".into());
+    let add_member = StateUpdate::SetPendingMember(Some("c-fresh".into()));
     assert_eq!(next_change(&spec, &observed), add_member);
 
     let (spec, mut observed) = healthy_cluster(3);
@@ -1052,7 +1053,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
         let response = response_mut(&mut observed.members[member]);
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
-    let start_replacement = Action::UpdateIdentity(IdentityChange::ReplacementStarted("m2".into()));
+    let start_replacement = Action::UpdateIdentity(StateUpdate::ReplacementStarted("m2".into()));
     assert_eq!(next_action(&spec, &observed), start_replacement, "the member is lagging");
 }
 
@@ -1061,7 +1062,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     let set_member_to_replace = |name: Option<&str>| {
         let name = name.map(ToOwned::to_owned);
-        Action::UpdateIdentity(IdentityChange::SetMemberToReplace(name))
+        Action::UpdateIdentity(StateUpdate::SetMemberToReplace(name))
     };
     let (mut spec, mut observed) = healthy_cluster(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
@@ -1074,15 +1075,16 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
     }
     // The leader goes last.
     assert_eq!(next_action(&spec, &observed), set_member_to_replace(Some("m2")));
-    observed.identity.as_mut().unwrap().member_to_replace = Some("gone".into());
+    observed.persisted.as_mut().unwrap().member_to_replace = Some("gone".into());
     assert_eq!(next_action(&spec, &observed), set_member_to_replace(None));
 }
 
 #[test]
 fn pending_member_is_removed_when_its_storage_class_is_reverted() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    let identity = observed.identity.as_mut().unwrap();
-    (identity.member_to_replace, identity.pending_member) = (Some("m2".into()), Some("m4".into()));
+    let persisted = observed.persisted.as_mut().unwrap();
+    (persisted.member_to_replace, persisted.pending_member) =
+        (Some("m2".into()), Some("m4".into()));
     let mut is_abandoned = |desired: Option<&str>, has_default_class| {
         let mut observed = observed.clone();
         let learner = ListedMember { name: String::new(), is_learner: true, ..list_entry(4) };
@@ -1107,7 +1109,7 @@ fn pending_member_is_removed_when_its_storage_class_is_reverted() {
 
     // The member was removed while its StatefulSet was missing.
     observed.orphan_claims = vec!["m4".into()];
-    assert_eq!(next_change(&spec, &observed), IdentityChange::SetPendingMember(None));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetPendingMember(None));
 }
 
 #[test]
@@ -1139,7 +1141,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     assert_kept(&spec, &observed, "another member is down");
 
     let (spec, mut observed) = with_slow_member(2000);
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert_kept(&spec, &observed, "the hourly limit is reached");
 
     let (mut spec, observed) = with_slow_member(2000);
@@ -1480,7 +1482,7 @@ fn with_new_member(
         learner.initial_cluster_for_new_member =
             (1..=4).map(|id| (format!("m{id}"), list_entry(id).peer_urls[0].clone())).collect();
         entry.name = String::new();
-        observed.identity.as_mut().unwrap().pending_member = Some("m4".into());
+        observed.persisted.as_mut().unwrap().pending_member = Some("m4".into());
     }
     observed.members.push(learner);
     observed.member_list.as_mut().unwrap().push(entry);
@@ -1558,7 +1560,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
 #[test]
 fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     let (spec, mut observed) = healthy_cluster(1);
-    observed.identity.as_mut().unwrap().cluster_id = None;
+    observed.persisted.as_mut().unwrap().cluster_id = None;
     observed.members[0].phase = MemberPhase::Bootstrapping;
     observed.members[0].recorded_id = None;
     assert_eq!(
@@ -1567,7 +1569,7 @@ fn seed_bootstrap_is_disabled_before_the_cluster_id_is_recorded() {
     );
     observed.members[0].phase = MemberPhase::Running;
     observed.members[0].recorded_id = Some(1);
-    assert_eq!(next_change(&spec, &observed), IdentityChange::RecordClusterId(7));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::RecordClusterId(7));
 }
 
 /// m4 is a responsive learner that has `entries` of the leader's 1,000 log entries.
@@ -1625,7 +1627,7 @@ fn rate_limited_replacement_does_not_block_volume_expansion() {
     let (spec, mut observed) = healthy_cluster(3);
     fail_member(&mut observed, 3);
     set_unhealthy_for(&mut observed, "m3", 1000);
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert_waits(&spec, &observed);
     observed.desired_storage_bytes = 20 << 30;
     let action = next_action(&spec, &observed);
@@ -1639,7 +1641,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     let good = ClusterSpec::default();
     let desired = ClusterSpec { replicas: 5, hibernated: true, ..ClusterSpec::default() };
     let spec_context = SpecContext {
-        identity: Some(Identity {
+        persisted: Some(PersistedState {
             good_spec: Some(to_json(&good)),
             good_template: Some("old".into()),
             bad_template: Some(BadTemplate {
@@ -1649,7 +1651,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
                 first_failure: ago(60),
                 last_failure: ago(60),
             }),
-            ..Identity::default()
+            ..PersistedState::default()
         }),
         ..SpecContext::default()
     };
@@ -1686,7 +1688,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
 fn rollback_keeps_auth_and_volume_retention_settings() {
     let good = serde_json::to_string(&ClusterSpec::default()).unwrap();
     let spec_context = SpecContext {
-        identity: Some(Identity { good_spec: Some(good), ..Identity::default() }),
+        persisted: Some(PersistedState { good_spec: Some(good), ..PersistedState::default() }),
         ..SpecContext::default()
     };
     let mut desired = ClusterSpec::default();
@@ -1718,7 +1720,7 @@ fn effective_spec_reflects_existing_volumes_and_versions() {
         ..ClaimObservation::default()
     };
     let spec_context = SpecContext {
-        identity: Some(Identity { cluster_id: Some(7), ..Identity::default() }),
+        persisted: Some(PersistedState { cluster_id: Some(7), ..PersistedState::default() }),
         claims: vec![claim(20, 10), claim(15, 15), claim(20, 0)],
         image_tags: vec!["0.10.0".into(), "0.9.1".into(), "latest".into()],
     };
@@ -1744,9 +1746,9 @@ fn quota_increase_waits_for_volume_expansion() {
             spec
         };
         let spec_context = SpecContext {
-            identity: Some(Identity {
+            persisted: Some(PersistedState {
                 good_spec: Some(serde_json::to_string(&spec(previous_quota)).unwrap()),
-                ..Identity::default()
+                ..PersistedState::default()
             }),
             claims: vec![ClaimObservation {
                 capacity_bytes: volume_gib << 30,

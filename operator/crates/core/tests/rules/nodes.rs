@@ -34,12 +34,12 @@ fn pin_m2_volume(observed: &mut Observation, nodes: &[&str]) {
 #[test]
 fn a_member_is_replaced_when_its_volume_cannot_leave_a_cordoned_node() {
     let (mut spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(60))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(60))];
     observed.nodes[1].is_cordoned = true;
     pin_m2_volume(&mut observed, &["n1", "n3"]);
     assert!(is_wait(&decide(&spec, &observed, now())), "the Pod can move to n3");
     pin_m2_volume(&mut observed, &["n1"]);
-    assert_eq!(next_change(&spec, &observed), IdentityChange::Relocate("m2".into()));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::Relocate("m2".into()));
     spec.recovery.member_replacement.enabled = false;
     assert_waits(&spec, &observed);
     spec.recovery.member_replacement.enabled = true;
@@ -60,7 +60,7 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
         observed.nodes = three_members.nodes;
         assert_eq!(observed.min_available(&spec), min_available);
         observed.nodes[1].is_cordoned = true;
-        let replace = Action::UpdateIdentity(IdentityChange::Relocate("m1".into()));
+        let replace = Action::UpdateIdentity(StateUpdate::Relocate("m1".into()));
         assert_eq!(next_action(&spec, &observed) == replace, min_available.is_some());
         spec.pdb.enabled = false;
         assert_eq!(observed.min_available(&spec), None);
@@ -70,7 +70,7 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
 #[test]
 fn drained_member_is_exempt_from_the_hourly_replacement_limit() {
     let (spec, mut observed) = cluster_on_nodes(&["a"; 4], [0, 1, 2]);
-    observed.identity.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
+    observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     pin_m2_volume(&mut observed, &["n1"]);
     fail_member(&mut observed, 2);
     observed.members[1].pod.as_mut().unwrap().node = None;
@@ -106,7 +106,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let actual = match next_action(&spec, &observed) {
-            Action::UpdateIdentity(IdentityChange::Rebalance(name)) => name,
+            Action::UpdateIdentity(StateUpdate::Rebalance(name)) => name,
             _ => None,
         };
         assert_eq!(actual.as_deref(), member_to_move, "{zones:?} {nodes:?}");
@@ -122,11 +122,11 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
     spec.scheduling.tolerations =
         from_value(json!([{"key": "gpu", "operator": "Exists"}])).unwrap();
     for (attempts, is_due) in [(2, true), (3, false)] {
-        observed.identity.as_mut().unwrap().rebalance_attempts = Some((attempts, ago(2400)));
+        observed.persisted.as_mut().unwrap().rebalance_attempts = Some((attempts, ago(2400)));
         assert_eq!(!is_wait(&decide(&spec, &observed, now())), is_due);
     }
     observed.members[1].pod.as_mut().unwrap().node = Some("n2".into());
-    assert_eq!(next_change(&spec, &observed), IdentityChange::Rebalance(None));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::Rebalance(None));
 }
 
 #[test]
@@ -137,9 +137,9 @@ fn a_cordon_does_not_move_a_quorum_onto_one_node() {
     assert_waits(&spec, &observed);
 }
 
-/// Expects the next action to change the cluster's `Identity` (the state that the operator persists), and applies that
+/// Expects the next action to change the cluster's `PersistedState`, and applies that
 /// change.
-fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> IdentityChange {
+fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> StateUpdate {
     let change = next_change(spec, observed);
     apply_change(observed, &change, now());
     change
@@ -185,5 +185,5 @@ fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     add_pending_learner(&mut observed);
     assert_waits(&spec, &observed);
     observed.nodes.pop();
-    assert_eq!(apply_next_change(&spec, &mut observed), IdentityChange::SetMemberToReplace(None));
+    assert_eq!(apply_next_change(&spec, &mut observed), StateUpdate::SetMemberToReplace(None));
 }

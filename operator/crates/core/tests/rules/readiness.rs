@@ -65,7 +65,7 @@ fn kstatus_reflects_the_cluster_state() {
         (|_, observed| roll_back(observed, "OperatorRolledBack"), "Ready AsExpected"),
         (|_, observed| roll_back(observed, "SecretNotFound"), "Reconciling SecretNotFound"),
         (
-            |_, observed| observed.identity.as_mut().unwrap().cluster_id = Some(8),
+            |_, observed| observed.persisted.as_mut().unwrap().cluster_id = Some(8),
             "Stalled SplitBrainSuspected",
         ),
     ];
@@ -111,7 +111,7 @@ fn cluster_is_available_while_its_service_has_a_ready_endpoint() {
 #[test]
 fn in_place_restore_finishes_only_after_the_seed_restarts() {
     let (spec, mut observed) = healthy_cluster(1);
-    observed.identity.as_mut().unwrap().restore = Some(RestoreRecord {
+    observed.persisted.as_mut().unwrap().restore = Some(RestoreRecord {
         task: "restore".into(),
         cluster_id: 6,
         storage_bytes: 0,
@@ -119,7 +119,7 @@ fn in_place_restore_finishes_only_after_the_seed_restarts() {
         min_revision: 0,
         is_retiring_members: false,
     });
-    let finish_restore = Action::UpdateIdentity(IdentityChange::RestoreFinished);
+    let finish_restore = Action::UpdateIdentity(StateUpdate::RestoreFinished);
     assert_eq!(next_action(&spec, &observed), finish_restore);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
     assert_ne!(next_action(&spec, &observed), finish_restore);
@@ -131,7 +131,7 @@ fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
     let latest = serde_json::json!({"restore": {"latestOrEmpty": {"store": {}}}});
     spec.bootstrap = serde_json::from_value(latest).unwrap();
     observed.bootstrap_artifact = Some(Ok("n/c".into()));
-    observed.identity.as_mut().unwrap().restored_from = Some(String::new());
+    observed.persisted.as_mut().unwrap().restored_from = Some(String::new());
     assert_eq!(kstatus(&decide(&spec, &observed, now()).status), "Ready AsExpected");
 }
 
@@ -148,8 +148,8 @@ fn a_cluster_that_cannot_be_observed_is_not_reported_as_ready() {
 #[test]
 fn removing_bootstrap_restore_is_rejected_until_the_seed_has_its_data() {
     let (spec, mut observed) = healthy_cluster(1);
-    let identity = observed.identity.as_mut().unwrap();
-    (identity.cluster_id, identity.restored_from) = (None, Some("n/c/7/b.db".into()));
+    let persisted = observed.persisted.as_mut().unwrap();
+    (persisted.cluster_id, persisted.restored_from) = (None, Some("n/c/7/b.db".into()));
     observed.members[0].phase = MemberPhase::Bootstrapping;
     assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").0, "True");
     fail_member(&mut observed, 1);
@@ -167,7 +167,7 @@ fn unstarted_tasks_and_dry_runs_are_not_recorded_as_started() {
     let is_recorded = |dry_run, step| {
         let undo = Some(UndoTask { dry_run, ..UndoTask::default() });
         let task = MetaStoreTask::new("t", TaskSpec { undo, ..TaskSpec::default() });
-        task_start_record(&task, &step, &Identity::default()).is_some()
+        task_start_record(&task, &step, &PersistedState::default()).is_some()
     };
     assert!(is_recorded(false, TaskStep::StartUndo));
     assert!(!is_recorded(true, TaskStep::StartUndo));
@@ -184,7 +184,7 @@ fn generated_names_are_recorded_except_for_routine_maintenance() {
     let is_recorded = |spec| {
         let mut task = MetaStoreTask::new("t-x7k2p", spec);
         task.metadata.generate_name = Some("t-".into());
-        task_start_record(&task, &TaskStep::StartUndo, &Identity::default()).is_some()
+        task_start_record(&task, &TaskStep::StartUndo, &PersistedState::default()).is_some()
     };
     assert!(is_recorded(TaskSpec { undo: Some(UndoTask::default()), ..TaskSpec::default() }));
     assert!(!is_recorded(TaskSpec { defrag: Some(DefragTask::default()), ..TaskSpec::default() }));

@@ -16,13 +16,13 @@ fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
     }
 }
 
-/// Reconciles at `now() + seconds` and records the action in the cluster's persisted state (`Identity`).
+/// Reconciles at `now() + seconds` and records the action in the cluster's `PersistedState`.
 fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Action {
     let now = now() + Duration::from_secs(seconds);
     let action = decide(spec, observed, now).action;
     let change = match &action {
         Action::UpdateIdentity(change) => change.clone(),
-        Action::CompactForSpace { revision } => IdentityChange::Compacted(*revision),
+        Action::CompactForSpace { revision } => StateUpdate::Compacted(*revision),
         _ => return action,
     };
     apply_change(observed, &change, now);
@@ -102,7 +102,7 @@ fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
     }
     for _ in 0..4 {
         observed.backed_off = backoff.next_pass(&name);
-        let replace = IdentityChange::ReplacementStarted("m3".into());
+        let replace = StateUpdate::ReplacementStarted("m3".into());
         assert_eq!(next_change(&spec, &observed), replace);
     }
     assert_eq!(backoff.next_pass(&name), []);
@@ -126,7 +126,7 @@ fn disarm_threshold_is_relative_to_the_usage_before_a_slow_compaction() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 190);
-    let in_flight = IdentityChange::PlanCompaction(Some(100));
+    let in_flight = StateUpdate::PlanCompaction(Some(100));
     apply_change(&mut observed, &in_flight, now());
     set_usage(&mut observed, 100, 130);
     assert_eq!(reconcile(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });

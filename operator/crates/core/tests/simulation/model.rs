@@ -10,11 +10,10 @@ use metastore_operator_api::{
     RestoreInPlaceTask, RestoreSource, TaskSpec, TlsMode, names,
 };
 use metastore_operator_core::{
-    Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, Identity, IdentityChange,
-    JobReport, JobState, ListedMember, MemberObservation, MemberPhase, NodeObservation,
-    Observation, PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StorageState,
-    TaskObservation, TaskStep, VerifyReport, change_identity, classify, decide, next_tls_mode,
-    quorum,
+    Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, JobReport, JobState,
+    ListedMember, MemberObservation, MemberPhase, NodeObservation, Observation, PersistedState,
+    PodObservation, Probe, ProbeResponse, RestoreObservation, StartMode, StateUpdate, StorageState,
+    TaskObservation, TaskStep, VerifyReport, change_state, classify, decide, next_tls_mode, quorum,
 };
 
 /// The number of steps within which the world must converge.
@@ -70,7 +69,7 @@ pub struct World {
     /// The generation whose image does not exist, so that its members cannot start.
     pub bad_generation: Option<u64>,
     status: ClusterStatus,
-    pub identity: Option<Identity>,
+    pub persisted: Option<PersistedState>,
     pub sets: BTreeMap<String, StatefulSet>,
     pub volumes: BTreeMap<String, Volume>,
     pub member_list: Vec<ListedMember>,
@@ -116,14 +115,14 @@ impl World {
     }
 
     fn last_good_spec(&self) -> Option<(u64, TlsMode)> {
-        let text = self.identity.as_ref()?.good_spec.as_ref()?;
+        let text = self.persisted.as_ref()?.good_spec.as_ref()?;
         Some(serde_json::from_str(text).unwrap())
     }
 
     fn desired_spec(&self) -> (u64, TlsMode) {
-        let identity = self.identity.as_ref();
-        let has_members = match identity {
-            Some(identity) => identity.cluster_id.is_some(),
+        let persisted = self.persisted.as_ref();
+        let has_members = match persisted {
+            Some(persisted) => persisted.cluster_id.is_some(),
             None => !self.volumes.is_empty(),
         };
         let last_good_tls_mode = self.last_good_spec().map(|(_, tls)| tls);
@@ -139,8 +138,8 @@ impl World {
 
     /// Returns the hash of the effective template, which after a rollback is the last known good one.
     pub fn effective_hash(&self) -> String {
-        match self.identity.as_ref().filter(|_| self.is_rolled_back()) {
-            Some(identity) => identity.good_template.clone().unwrap(),
+        match self.persisted.as_ref().filter(|_| self.is_rolled_back()) {
+            Some(persisted) => persisted.good_template.clone().unwrap(),
             None => self.desired_hash(),
         }
     }
@@ -155,8 +154,8 @@ impl World {
 
     fn is_rolled_back(&self) -> bool {
         let generation = i64::try_from(self.spec_generation()).unwrap();
-        let identity = self.identity.as_ref();
-        let bad = identity.and_then(|identity| identity.bad_template.as_ref());
+        let persisted = self.persisted.as_ref();
+        let bad = persisted.and_then(|persisted| persisted.bad_template.as_ref());
         let is_operator_change =
             self.last_good_spec().map(|(generation, _)| generation) == Some(self.spec_generation());
         bad.is_some_and(|bad| {
@@ -174,7 +173,7 @@ impl World {
     }
 
     fn is_bootstrapped(&self) -> bool {
-        self.identity.as_ref().is_some_and(|identity| identity.cluster_id.is_some())
+        self.persisted.as_ref().is_some_and(|persisted| persisted.cluster_id.is_some())
     }
 
     /// Returns the member ID on the member's volume, or `None` if the volume is empty or lost.
@@ -290,7 +289,7 @@ impl World {
             let Some(id) = self.serving_id(name) else {
                 continue;
             };
-            let survivor = self.identity.as_ref().and_then(|i| i.survivor.as_ref());
+            let survivor = self.persisted.as_ref().and_then(|i| i.survivor.as_ref());
             assert_eq!(survivor, Some(name), "forced a new cluster without a recovery task");
             self.member_list.retain(|listed| listed.id == id);
             self.member_list[0].is_learner = false;
@@ -402,7 +401,7 @@ impl World {
         Observation {
             cluster: "c".into(),
             namespace: "n".into(),
-            identity: self.identity.clone(),
+            persisted: self.persisted.clone(),
             members,
             nodes: vec![NodeObservation::default()],
             orphan_claims: self
@@ -423,7 +422,7 @@ impl World {
             previous_status: self.status.clone(),
             restore: self.task.as_ref().and_then(|task| {
                 let request = task.spec.restore_in_place.as_ref()?;
-                let record = self.identity.as_ref().and_then(|i| i.restore.as_ref());
+                let record = self.persisted.as_ref().and_then(|i| i.restore.as_ref());
                 let has_started = record.is_some_and(|record| record.task == task.name);
                 (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
@@ -443,14 +442,17 @@ impl World {
         match action {
             Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
             Action::CreateIdentity { seed } => {
-                assert!(self.identity.is_none() && self.bootstraps == 0);
-                self.identity = Some(Identity { seed: seed.clone(), ..Identity::default() });
+                assert!(self.persisted.is_none() && self.bootstraps == 0);
+                self.persisted =
+                    Some(PersistedState { seed: seed.clone(), ..PersistedState::default() });
             }
             Action::AdoptIdentity { cluster_id } => {
-                self.identity =
-                    Some(Identity { cluster_id: Some(*cluster_id), ..Identity::default() });
+                self.persisted = Some(PersistedState {
+                    cluster_id: Some(*cluster_id),
+                    ..PersistedState::default()
+                });
             }
-            Action::UpdateIdentity(change) => self.change_identity(observed, change),
+            Action::UpdateIdentity(change) => self.change_state(observed, change),
             Action::CreateMember { name, start } => self.create(observed, name, start),
             Action::SetStartMode { name, start, member_id } => {
                 let set = self.sets.get_mut(name).unwrap();
@@ -548,15 +550,15 @@ impl World {
         }
     }
 
-    fn change_identity(&mut self, observed: &Observation, change: &IdentityChange) {
-        if matches!(change, IdentityChange::Rebootstrap(_)) {
+    fn change_state(&mut self, observed: &Observation, change: &StateUpdate) {
+        if matches!(change, StateUpdate::Rebootstrap(_)) {
             assert!(self.sets.is_empty(), "old members still exist");
         }
-        let identity = self.identity.take().unwrap();
-        if matches!(change, IdentityChange::RecordClusterId(_)) {
-            assert!(identity.cluster_id.is_none());
+        let persisted = self.persisted.take().unwrap();
+        if matches!(change, StateUpdate::RecordClusterId(_)) {
+            assert!(persisted.cluster_id.is_none());
         }
-        self.identity = Some(change_identity(identity, change, observed, self.now));
+        self.persisted = Some(change_state(persisted, change, observed, self.now));
     }
 
     fn create(&mut self, observed: &Observation, name: &str, start: &StartMode) {
@@ -578,8 +580,8 @@ impl World {
             StartMode::Join(_) => MemberPhase::Joining,
             StartMode::Run => MemberPhase::Running,
         };
-        let identity = self.identity.as_ref();
-        let is_restoring = identity.is_some_and(|identity| identity.restore.is_some());
+        let persisted = self.persisted.as_ref();
+        let is_restoring = persisted.is_some_and(|persisted| persisted.restore.is_some());
         let prefix = if is_restoring && *start == StartMode::Bootstrap {
             names::RESTORING_HASH_PREFIX
         } else {
@@ -656,9 +658,9 @@ impl World {
     /// Asserts that the volume does not belong to a current member. Quorum recovery and in-place restores may retire a
     /// current member's volume (mark it as unused), but never delete it.
     fn assert_not_a_member(&self, name: &str, deletes_claim: bool) {
-        let identity = self.identity.as_ref().unwrap();
-        let survivor = identity.survivor.clone();
-        let is_restoring = identity.restore.as_ref().is_some_and(|r| r.is_retiring_members);
+        let persisted = self.persisted.as_ref().unwrap();
+        let survivor = persisted.survivor.clone();
+        let is_restoring = persisted.restore.as_ref().is_some_and(|r| r.is_retiring_members);
         if (is_restoring || survivor.is_some_and(|survivor| survivor != name)) && !deletes_claim {
             return;
         }
@@ -704,7 +706,7 @@ impl World {
 
     /// Simulates a rebuild of the Kubernetes control plane.
     pub fn delete_all_but_volumes(&mut self) {
-        self.identity = None;
+        self.persisted = None;
         self.sets.clear();
         self.status = ClusterStatus::default();
         self.log("only the volumes are left");

@@ -7,17 +7,17 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use metastore_operator_core::Identity;
+use metastore_operator_core::PersistedState;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Parses the identity from its ConfigMap. A missing or empty key takes its default.
+/// Parses the state from its ConfigMap. A missing or empty key takes its default.
 ///
 /// # Errors
 /// Fails if a value is malformed. Ignoring it could run a task twice, or abandon a restore halfway.
-pub fn read(map: &ConfigMap) -> anyhow::Result<Identity> {
+pub fn read(map: &ConfigMap) -> anyhow::Result<PersistedState> {
     let text = |key: &str| value(map, key).map(ToOwned::to_owned);
-    Ok(Identity {
+    Ok(PersistedState {
         seed: text("seed").unwrap_or_default(),
         token: text("token").unwrap_or_default(),
         cluster_id: parse(map, "clusterID", |id| Ok(u64::from_str_radix(id, 16)?))?,
@@ -74,9 +74,9 @@ fn json_unless_default<T: Default + PartialEq + Serialize>(value: &T) -> Option<
     serde_json::to_string(value).ok().filter(|_| *value != T::default())
 }
 
-/// Serializes the identity as ConfigMap data.
-pub fn data(identity: &Identity) -> BTreeMap<String, String> {
-    let Identity {
+/// Serializes the state as ConfigMap data.
+pub fn data(persisted: &PersistedState) -> BTreeMap<String, String> {
+    let PersistedState {
         seed,
         token,
         cluster_id,
@@ -99,7 +99,7 @@ pub fn data(identity: &Identity) -> BTreeMap<String, String> {
         good_template,
         bad_template,
         restore,
-    } = identity;
+    } = persisted;
     let mut data =
         BTreeMap::from([("seed".to_owned(), seed.clone()), ("token".to_owned(), token.clone())]);
     let optional = [

@@ -1,0 +1,131 @@
+//! Applies updates to the state that the operator persists in the `<cluster>-identity` ConfigMap.
+
+use jiff::Timestamp;
+
+use crate::action::StateUpdate;
+use crate::observation::{AlarmKind, Observation, PersistedState, RestoreRecord};
+use crate::rules::storage::quota_used_percent;
+
+/// How many member replacements are recorded: enough to enforce any sensible limit on replacements per hour.
+const MAX_REPLACEMENTS: usize = 100;
+/// How many tasks are recorded. With maximum-length names, the records take a third of a ConfigMap's size limit, or
+/// half of it if all the tasks fail.
+const MAX_STARTED_TASKS: usize = 1000;
+
+/// Returns the updated state. `observed` supplies the effective spec and template.
+pub fn change_state(
+    mut persisted: PersistedState,
+    change: &StateUpdate,
+    observed: &Observation,
+    now: Timestamp,
+) -> PersistedState {
+    match change {
+        StateUpdate::RecordClusterId(id) => {
+            persisted.cluster_id = Some(*id);
+            // The first member is serving and is the only member, so the spec is known to be good.
+            persisted.good_spec = Some(observed.serialized_spec.clone());
+        }
+        StateUpdate::SetPendingMember(name) => persisted.pending_member = name.clone(),
+        StateUpdate::SetMemberToReplace(name) => {
+            persisted.member_to_replace = name.clone();
+            persisted.is_relocating = false;
+        }
+        StateUpdate::Relocate(name) => {
+            persisted.member_to_replace = Some(name.clone());
+            persisted.is_relocating = true;
+        }
+        StateUpdate::RelocationAbandoned => {
+            persisted.member_to_replace = None;
+            persisted.is_relocating = false;
+            persisted.relocation_abandoned_at = Some(now);
+        }
+        StateUpdate::ReplacementStarted(name) => {
+            persisted.replacements.push((name.clone(), now));
+            let surplus = persisted.replacements.len().saturating_sub(MAX_REPLACEMENTS);
+            persisted.replacements.drain(..surplus);
+        }
+        StateUpdate::SetSurvivor(name) => {
+            persisted.survivor = name.clone();
+            persisted.pending_member = None;
+            persisted.member_to_replace = None;
+        }
+        StateUpdate::PlanCompaction(revision) => {
+            persisted.planned_compaction = revision.map(|revision| (revision, now));
+            // Sample the quota usage now, because the compaction will have freed space by the time it finishes.
+            record_peak_usage(&mut persisted, observed);
+        }
+        StateUpdate::Compacted(revision) => {
+            persisted.compacted_revision = *revision;
+            persisted.planned_compaction = None;
+            persisted.live_data_percent = quota_used_percent(observed);
+            record_peak_usage(&mut persisted, observed);
+            if observed.alarm(AlarmKind::Nospace).is_some() {
+                persisted.reclaim_started_at = Some(now);
+            }
+        }
+        StateUpdate::UsageDropped(percent) => persisted.live_data_percent = *percent,
+        StateUpdate::TaskStarted { name, uid } => {
+            persisted.started_tasks.push((name.clone(), uid.clone()));
+            let surplus = persisted.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
+            for (name, _) in persisted.started_tasks.drain(..surplus) {
+                persisted.failed_tasks.retain(|failed| *failed != name);
+            }
+        }
+        StateUpdate::TaskFailed(name) => persisted.failed_tasks.push(name.clone()),
+        StateUpdate::Rebalance(None) => persisted.rebalance_attempts = None,
+        StateUpdate::Rebalance(Some(name)) => {
+            let attempts = persisted.rebalance_attempts.map_or(0, |(attempts, _)| attempts);
+            persisted.rebalance_attempts = Some((attempts.saturating_add(1), now));
+            persisted.member_to_replace = Some(name.clone());
+            persisted.is_relocating = true;
+        }
+        StateUpdate::ReclaimFinished => {
+            persisted.reclaim_started_at = None;
+            persisted.peak_usage_percent = 0;
+        }
+        StateUpdate::RecordGoodSpec => {
+            persisted.good_spec = Some(observed.serialized_spec.clone());
+            persisted.good_template = Some(observed.serialized_template.clone());
+            persisted.bad_template = None;
+        }
+        StateUpdate::BadTemplate(bad) => persisted.bad_template = Some(bad.clone()),
+        // Both restore steps check preconditions, so that a stale decision cannot discard the restored cluster.
+        StateUpdate::RestoreStarted(record) => {
+            let restoring_id = persisted.restore.as_ref().map(|record| record.cluster_id);
+            if persisted.cluster_id.or(restoring_id) == Some(record.cluster_id) {
+                persisted.restore = Some((**record).clone());
+            }
+        }
+        StateUpdate::Rebootstrap(seed) => {
+            if !persisted.restore.as_ref().is_some_and(|r| r.is_retiring_members) {
+                return persisted;
+            }
+            return PersistedState {
+                seed: seed.clone(),
+                // The token is unique, because member names are never reused.
+                token: format!("{seed}-{}", now.as_second()),
+                replacements: persisted.replacements,
+                started_tasks: persisted.started_tasks,
+                failed_tasks: persisted.failed_tasks,
+                restored_from: persisted.restored_from,
+                good_spec: persisted.good_spec,
+                good_template: persisted.good_template,
+                bad_template: persisted.bad_template,
+                restore: persisted
+                    .restore
+                    .map(|record| RestoreRecord { is_retiring_members: false, ..record }),
+                ..PersistedState::default()
+            };
+        }
+        StateUpdate::RestoreFinished => persisted.restore = None,
+    }
+    persisted
+}
+
+/// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
+fn record_peak_usage(persisted: &mut PersistedState, observed: &Observation) {
+    if persisted.reclaim_started_at.is_none() {
+        let highest = persisted.peak_usage_percent.max(quota_used_percent(observed));
+        persisted.peak_usage_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);
+    }
+}
