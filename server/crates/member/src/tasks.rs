@@ -236,6 +236,9 @@ async fn promote_lessor_and_bootstrap(
 }
 
 /// Publishes this member's name and client URLs once it appears in the member list.
+///
+/// A new voter is a Raft learner until it has caught up, and publishes only after its promotion. Users and the quorum
+/// checks count a published member as started, and may then stop another one.
 pub async fn publish(member: Arc<Member>) {
     let desired = MemberPublish {
         id: member.replication.member_id.0,
@@ -245,8 +248,12 @@ pub async fn publish(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         let is_published = {
             let member_list = member.member_list.current();
-            member_list.members.get(&member.replication.member_id).map(|member| {
-                member.name == desired.name && member.client_urls == desired.client_urls
+            let id = member.replication.member_id;
+            let is_voter = member.replication.consensus.voters().contains(&id);
+            let record =
+                member_list.members.get(&id).filter(|record| is_voter || record.is_learner);
+            record.map(|record| {
+                record.name == desired.name && record.client_urls == desired.client_urls
             })
         };
         match is_published {

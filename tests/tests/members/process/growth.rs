@@ -116,6 +116,22 @@ async fn scale_up_with_leadership_transfers_in_memory() {
     with_test_timeout(scale_up_to_five("memory")).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_member_votes_as_soon_as_it_is_ready() {
+    with_test_timeout(async {
+        let flags = ["--strict-reconfig-check=false"];
+        // Readiness races with the leader's promotion timer, so try several times.
+        for _ in 0..5 {
+            let mut cluster = Cluster::start_with(server_under_test(), 2, &flags).await;
+            let leader = cluster.leader().await;
+            cluster.add_member(false).await;
+            cluster.members[leader].kill();
+            cluster.leader_except(Some(leader)).await;
+        }
+    })
+    .await;
+}
+
 /// To replace a member, operators add a new one, wait until it responds, and transfer leadership to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
