@@ -74,10 +74,12 @@ pub fn generate(
         .mode(0o700)
         .create(dir)
         .map_err(|error| to_error(&error))?;
-    write(&generated.cert_file, &certificate, 0o644).map_err(|error| to_error(&error))?;
-    tracing::info!(path = %generated.cert_file.display(), "created cert file");
+    // A valid certificate marks the pair as complete, so truncate it first and write it last.
+    write(&generated.cert_file, "", 0o644).map_err(|error| to_error(&error))?;
     write(&generated.key_file, &key, 0o600).map_err(|error| to_error(&error))?;
     tracing::info!(path = %generated.key_file.display(), "created key file");
+    write(&generated.cert_file, &certificate, 0o644).map_err(|error| to_error(&error))?;
+    tracing::info!(path = %generated.cert_file.display(), "created cert file");
     Ok(generated)
 }
 
@@ -119,7 +121,8 @@ fn write(path: &Path, text: &str, mode: u32) -> std::io::Result<()> {
         .truncate(true)
         .mode(mode)
         .open(path)?;
-    file.write_all(text.as_bytes())
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }
 
 #[cfg(test)]
@@ -139,6 +142,18 @@ mod tests {
         assert_eq!(certificate.ip_addresses().count(), 1);
         assert_eq!(generate(&dir, &hosts, 1), Ok(first.clone()));
         assert_eq!(std::fs::read(&first.cert_file).expect("readable"), text);
+    }
+
+    #[test]
+    fn an_interrupted_generation_is_repeated() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let key_file = dir.path().join("key.pem");
+        std::fs::create_dir(&key_file).expect("created");
+        generate(dir.path(), &[], 1).expect_err("the key file is not writable");
+        std::fs::remove_dir(&key_file).expect("removed");
+        std::fs::write(&key_file, "the previous key").expect("written");
+        generate(dir.path(), &[], 1).expect("generated");
+        assert_ne!(std::fs::read(&key_file).expect("readable"), b"the previous key");
     }
 
     #[test]
