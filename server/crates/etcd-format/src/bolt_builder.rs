@@ -391,7 +391,10 @@ impl Tree {
         pages: &mut Pages<S>,
         level: usize,
     ) -> Result<(), BuildError> {
-        let full = std::mem::take(&mut self.levels[level].open);
+        let open = &mut self.levels[level].open;
+        // Pages tend to be similar in size, and growing the buffer would copy the values again.
+        let data = Vec::with_capacity(2 * open.data.len());
+        let full = std::mem::replace(open, TreePage { data, ..TreePage::default() });
         let ready = match level {
             0 => Some(full),
             _ => self.levels[level].pending.replace(full),
