@@ -80,7 +80,7 @@ impl Services {
     }
 
     /// Runs the checks of etcd's interceptors. Returns whether the client requires a leader.
-    fn check(
+    fn check_preconditions(
         &self,
         headers: &HeaderMap,
         learner_may_serve: bool,
@@ -217,11 +217,14 @@ impl Call {
         } else {
             Credentials::None
         };
-        let admission =
-            match services.check(&parts.headers, learner_policy(&request), CallType::Unary) {
-                Ok(_) => services.check_client(clients, &credentials).await,
-                Err(error) => Err(error),
-            };
+        let admission = match services.check_preconditions(
+            &parts.headers,
+            learner_policy(&request),
+            CallType::Unary,
+        ) {
+            Ok(_) => services.check_client(clients, &credentials).await,
+            Err(error) => Err(error),
+        };
         if let Err(error) = admission {
             let status = Status::from(error);
             metrics.end(status.code());
@@ -346,7 +349,8 @@ impl StreamCall {
         learner_may_serve: bool,
         clients: AllowedClients,
     ) -> Result<Self, EtcdError> {
-        let requires_leader = services.check(&headers, learner_may_serve, CallType::BidiStream)?;
+        let requires_leader =
+            services.check_preconditions(&headers, learner_may_serve, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
         services.check_client(clients, &credentials).await?;
         Ok(Self { services, credentials, headers, extensions, requires_leader })

@@ -249,16 +249,16 @@ impl Leadership {
 
     /// Time since the last quorum acknowledgement, or since the election.
     pub(crate) fn quorum_ack_age(&self, term: u64) -> Option<Duration> {
-        let acknowledged =
+        let openraft_ack_age =
             self.data.borrow_watched().last_quorum_acked.map(|at| openraft::Instant::elapsed(&*at));
         let leader_state = self.leader_state.lock();
-        let local_age = leader_state
+        let election_or_heartbeat_age = leader_state
             .since
             .max(leader_state.acked_at)
             .filter(|_| leader_state.term == term)
             .map(|since| since.elapsed());
-        match (acknowledged, local_age) {
-            (Some(acknowledged), Some(local_age)) => Some(acknowledged.min(local_age)),
+        match (openraft_ack_age, election_or_heartbeat_age) {
+            (Some(left), Some(right)) => Some(left.min(right)),
             (Some(age), None) | (None, Some(age)) => Some(age),
             // Just elected: the votes count as contact.
             (None, None) => Some(Duration::ZERO),

@@ -372,7 +372,7 @@ impl Node {
                 building_snapshot,
                 single_member,
                 log: log.clone(),
-                snapshot_at_bytes: AtomicU64::new(0),
+                applied_bytes_at_last_snapshot: AtomicU64::new(0),
                 state_machine,
                 status_sender,
                 last_leader: None,
@@ -447,7 +447,7 @@ struct PeriodicWork {
     single_member: Arc<AtomicBool>,
     log: Arc<dyn EntryLog>,
     /// [`AppliedWatermark::payload_bytes`] when the last snapshot was triggered.
-    snapshot_at_bytes: AtomicU64,
+    applied_bytes_at_last_snapshot: AtomicU64,
     state_machine: Arc<dyn StateMachine>,
     status_sender: watch::Sender<ConsensusStatus>,
     last_leader: Option<MemberId>,
@@ -618,7 +618,8 @@ impl PeriodicWork {
 
     async fn trigger_snapshot(&self) {
         let bytes = self.applied.payload_bytes();
-        let new_bytes = bytes.saturating_sub(self.snapshot_at_bytes.load(Ordering::Relaxed));
+        let new_bytes =
+            bytes.saturating_sub(self.applied_bytes_at_last_snapshot.load(Ordering::Relaxed));
         let has_enough_entries =
             self.leadership.entries_since_snapshot() >= self.options.snapshot_entries;
         let is_due = (has_enough_entries && new_bytes >= self.snapshot_threshold_bytes())
@@ -629,7 +630,7 @@ impl PeriodicWork {
         let must_defer = (self.counters.is_sending_snapshot() || self.recovery.is_store_corrupt())
             && !self.log_exceeds_catch_up_limit();
         if is_due && !must_defer && !self.building_snapshot.load(Ordering::Acquire) {
-            self.snapshot_at_bytes.store(bytes, Ordering::Relaxed);
+            self.applied_bytes_at_last_snapshot.store(bytes, Ordering::Relaxed);
             self.leadership.snapshot_requested.store(false, Ordering::Relaxed);
             // Fails only when the core has stopped.
             let _ = self.raft.trigger().snapshot().await;

@@ -130,7 +130,7 @@ impl RecoveryGate {
         match self.health.recovery() {
             None => true,
             Some(Recovery::Unconfirmed) => false,
-            Some(Recovery::CatchingUp(lost)) => last_log >= lost,
+            Some(Recovery::CatchingUp(target)) => last_log >= target,
         }
     }
 
@@ -148,7 +148,9 @@ impl RecoveryGate {
         let is_already_recovering = match self.health.recovery() {
             None => false,
             Some(Recovery::Unconfirmed) => true,
-            Some(Recovery::CatchingUp(lost)) => lost.map(|lost| lost.index.0) >= acknowledged,
+            Some(Recovery::CatchingUp(target)) => {
+                target.map(|target| target.index.0) >= acknowledged
+            }
         };
         if is_already_recovering || Some(missing) > acknowledged {
             return;
@@ -184,19 +186,19 @@ impl RecoveryGate {
         }
         self.wait_durable().await?;
         if !self.can_acknowledge_leader() {
-            let lost = confirmation.last_log.map(log_id_from_message).map(position);
-            tracing::info!(until = ?lost, "a quorum has confirmed the leader; catching up");
-            self.transition(Some(Recovery::CatchingUp(lost))).await;
+            let target = confirmation.last_log.map(log_id_from_message).map(position);
+            tracing::info!(until = ?target, "a quorum has confirmed the leader; catching up");
+            self.transition(Some(Recovery::CatchingUp(target))).await;
         }
         Ok(())
     }
 
     /// Finishes the recovery once the durable log has caught up with what was lost.
     pub(crate) fn finish_if_caught_up(self: &Arc<Self>) {
-        let recovery @ Some(Recovery::CatchingUp(lost)) = self.health.recovery() else {
+        let recovery @ Some(Recovery::CatchingUp(target)) = self.health.recovery() else {
             return;
         };
-        if self.log.state().last < lost || self.is_finishing.swap(true, Ordering::Relaxed) {
+        if self.log.state().last < target || self.is_finishing.swap(true, Ordering::Relaxed) {
             return;
         }
         let gate = self.clone();
