@@ -15,6 +15,8 @@ pub mod json;
 pub mod plain;
 pub mod ui;
 
+use http::{HeaderMap, HeaderName, header};
+
 /// Request size limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
@@ -22,6 +24,15 @@ pub struct Limits {
     pub receive_bytes_max: usize,
     /// The maximum size of a value, in bytes: `--max-request-bytes`.
     pub request_bytes_max: usize,
+}
+
+/// The values of a repeatable header, skipping those that are not ASCII.
+fn header_values(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok())
+}
+
+fn content_length(headers: &HeaderMap) -> Option<usize> {
+    headers.get(header::CONTENT_LENGTH)?.to_str().ok()?.parse().ok()
 }
 
 /// Entry points for fuzzers. They must not panic on any input.

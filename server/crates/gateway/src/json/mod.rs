@@ -30,7 +30,7 @@ use tonic::{Code, Status};
 
 use self::routes::Route;
 use self::transcode::JsonReader;
-use crate::Limits;
+use crate::{Limits, content_length};
 
 /// The path prefix of the gateway.
 pub const PREFIX: &str = "/v3/";
@@ -177,13 +177,11 @@ impl<S: LocalService> Gateway<S> {
         parts: &request::Parts,
         mut body: RequestBody,
     ) -> Result<Vec<u8>, Status> {
-        let content_length = parts
-            .headers
-            .get(header::CONTENT_LENGTH)
-            .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-        if content_length.is_some_and(|length| length > self.json_bytes_max()) {
+        if let Some(length) = content_length(&parts.headers)
+            && length > self.json_bytes_max()
+        {
             body.drain().await;
-            return Err(self.too_large(content_length.unwrap_or_default()));
+            return Err(self.too_large(length));
         }
         let next_message = |buffer: &mut JsonReader| {
             let message = buffer.next_message(&route.input);

@@ -19,6 +19,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::{Message, Role, WebSocketConfig};
 
 use super::Gateway;
+use crate::header_values;
 
 /// The RFC 6455 GUID that is appended to the key to compute `Sec-WebSocket-Accept`.
 const WEBSOCKET_GUID: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
@@ -32,10 +33,7 @@ const TOKEN_COOKIE: &str = "token";
 pub struct StreamingBodyMarker;
 
 fn header_contains_token(headers: &HeaderMap, name: header::HeaderName, expected: &str) -> bool {
-    headers
-        .get_all(name)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
+    header_values(headers, name)
         .flat_map(|value| value.split(','))
         .any(|token| token.trim().eq_ignore_ascii_case(expected))
 }
@@ -114,10 +112,7 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
         // `Bearer, token`; some browsers leave out the space.
         .and_then(|value| value.split_once("Bearer,"))
         .map(|(_, token)| token.trim_matches(' ').to_owned());
-    let cookie_token = headers
-        .get_all(header::COOKIE)
-        .iter()
-        .filter_map(|value| value.to_str().ok())
+    let cookie_token = header_values(headers, header::COOKIE)
         .flat_map(|value| value.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
         .find(|(name, _)| *name == TOKEN_COOKIE)

@@ -19,6 +19,7 @@ use super::conditions::{Conditions, compare_mod_revision, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
 use super::{HandlerResult, RequestContext, decode_pair, empty_response, set_revision};
+use crate::header_values;
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
 const WAIT_SECONDS_MAX: i64 = 300;
@@ -120,12 +121,7 @@ impl<S: LocalService> RequestContext<S> {
             return Ok(Some(seconds.min(WAIT_SECONDS_MAX)).filter(|seconds| *seconds > 0));
         }
         // RFC 7240 requires ignoring unknown preferences.
-        Ok(self
-            .parts
-            .headers
-            .get_all(PREFER)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
+        Ok(header_values(&self.parts.headers, PREFER)
             .flat_map(|value| value.split([',', ';']))
             .filter_map(|preference| preference.trim().strip_prefix("wait="))
             .find_map(|seconds| seconds.trim_matches('"').parse::<i64>().ok())

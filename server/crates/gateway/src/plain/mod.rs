@@ -29,7 +29,7 @@ use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_revision_model::key_encoding;
 
 use self::problem::Problem;
-use crate::Limits;
+use crate::{Limits, content_length, header_values};
 
 const KEYS_PATH: &str = "/kv";
 const KEY_PREFIX: &str = "/kv/";
@@ -149,11 +149,7 @@ impl<S: LocalService> RequestContext<S> {
     }
 
     fn accepts_event_stream(&self) -> bool {
-        self.parts
-            .headers
-            .get_all(header::ACCEPT)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
+        header_values(&self.parts.headers, header::ACCEPT)
             .flat_map(|value| value.split(','))
             .filter_map(|media| media.split(';').next())
             .any(|media| media.trim().eq_ignore_ascii_case("text/event-stream"))
@@ -166,12 +162,7 @@ impl<S: LocalService> RequestContext<S> {
     /// Reads a body of at most `--max-request-bytes`.
     async fn read_body(&self, mut body: RequestBody) -> Result<Bytes, Problem> {
         let limit = self.limits.request_bytes_max;
-        let content_length = self
-            .parts
-            .headers
-            .get(header::CONTENT_LENGTH)
-            .and_then(|value| value.to_str().ok()?.parse::<usize>().ok());
-        if content_length.is_some_and(|length| length > limit) {
+        if content_length(&self.parts.headers).is_some_and(|length| length > limit) {
             body.drain().await;
             return Err(Problem::too_large(limit));
         }
