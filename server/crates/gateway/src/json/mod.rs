@@ -78,10 +78,7 @@ impl<S: LocalService> Gateway<S> {
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         // Boxed, because the future's type would exceed the compiler's recursion limit.
         let result: BoxFuture<'_, _> = Box::pin(self.handle(request));
-        match result.await {
-            Ok(response) => response,
-            Err(status) => error_response(&status),
-        }
+        result.await.unwrap_or_else(|status| error_response(&status))
     }
 
     /// Like [`Gateway::call`], but also accepts websocket upgrades.
@@ -402,12 +399,7 @@ async fn stream_lines(
     decode_error: Option<oneshot::Receiver<Status>>,
     permit: Option<OwnedSemaphorePermit>,
 ) -> Response<ResponseBody> {
-    let decode_error = async move {
-        match decode_error {
-            Some(decode_error) => decode_error.await.ok(),
-            None => None,
-        }
-    };
+    let decode_error = async move { decode_error?.await.ok() };
     let mut lines = Box::pin(async_stream::stream! {
         // Holds the permit until the last line is sent or the client disconnects.
         let _permit = permit;

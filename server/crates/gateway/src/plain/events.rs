@@ -18,7 +18,7 @@ use tonic::Status;
 use super::list::kv_to_json;
 use super::problem::Problem;
 use super::query::Query;
-use super::{HandlerResult, RequestContext, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, set_revision};
 
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 /// An SSE comment. Sent after each event, because nginx buffers the tail of a large chunk until more data arrives.
@@ -37,8 +37,7 @@ impl Watch {
         let Some(message) = self.responses.next_message().await else {
             return Ok(None);
         };
-        let response = WatchResponse::decode(message?)
-            .map_err(|error| Problem::internal(&error.to_string()))?;
+        let response = WatchResponse::decode(message?)?;
         if response.compact_revision != 0 {
             return Err(Status::from(EtcdError::Compacted).into());
         }
@@ -158,7 +157,7 @@ impl<S: LocalService> RequestContext<S> {
 fn encode_events(response: &WatchResponse) -> Result<Bytes, Problem> {
     let mut pairs = Vec::with_capacity(response.events.len());
     for event in &response.events {
-        let pair = event.kv.as_ref().map(decode_pair).transpose()?;
+        let pair = event.kv.as_ref().map(|pair| pair.decode()).transpose()?;
         pairs.extend(pair.map(|pair| (event.r#type, pair)));
     }
     let mut text = Vec::new();

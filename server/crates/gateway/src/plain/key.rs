@@ -18,7 +18,7 @@ use tonic::Code;
 use super::conditions::{Conditions, compare_mod_revision, entity_tag};
 use super::problem::Problem;
 use super::query::Query;
-use super::{HandlerResult, RequestContext, decode_pair, empty_response, set_revision};
+use super::{HandlerResult, RequestContext, empty_response, set_revision};
 use crate::header_values;
 
 /// Maximum duration of a long poll. Proxies close idle connections soon after this.
@@ -81,18 +81,11 @@ impl<S: LocalService> RequestContext<S> {
         }
         let mut response = if conditions.is_not_modified(state.mod_revision()) {
             empty_response(StatusCode::NOT_MODIFIED)
+        } else if let Some(pair) = &state.pair {
+            value_response(pair)
         } else {
-            match &state.pair {
-                Some(pair) => value_response(pair),
-                None => {
-                    return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
-                        .with_header(header::ETAG, entity_tag(0))
-                        .with_header(
-                            HeaderName::from_static(super::REVISION_HEADER),
-                            state.store_revision.into(),
-                        ));
-                }
-            }
+            let name = HeaderName::from_static(super::REVISION_HEADER);
+            return Err(key_not_found().with_header(name, state.store_revision.into()));
         };
         let headers = response.headers_mut();
         headers.insert(header::ETAG, entity_tag(state.mod_revision()));
@@ -110,7 +103,7 @@ impl<S: LocalService> RequestContext<S> {
     async fn read(&self, request: &RangeRequest) -> Result<KeyState, Problem> {
         let response = self.range(request).await?;
         Ok(KeyState {
-            pair: response.kvs.first().map(decode_pair).transpose()?,
+            pair: response.kvs.first().map(|pair| pair.decode()).transpose()?,
             store_revision: response.header.map_or(0, |header| header.revision),
         })
     }
@@ -264,7 +257,7 @@ impl<S: LocalService> RequestContext<S> {
         }
         let current = match response.responses.first().map(|op| &op.response) {
             Some(Some(response_op::Response::ResponseRange(range))) => {
-                range.kvs.first().map(decode_pair).transpose()?
+                range.kvs.first().map(|pair| pair.decode()).transpose()?
             }
             _ => None,
         };
@@ -290,8 +283,7 @@ impl<S: LocalService> RequestContext<S> {
             (deleted, txn_revision(&txn))
         };
         if deleted == 0 {
-            return Err(Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
-                .with_header(header::ETAG, entity_tag(0)));
+            return Err(key_not_found());
         }
         let mut response = empty_response(StatusCode::NO_CONTENT);
         set_revision(response.headers_mut(), revision);
@@ -305,6 +297,11 @@ fn operation(request: request_op::Request) -> RequestOp {
 
 fn txn_revision(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
+}
+
+fn key_not_found() -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, "the key does not exist")
+        .with_header(header::ETAG, entity_tag(0))
 }
 
 fn precondition_failed(revision: i64) -> Problem {

@@ -88,8 +88,7 @@ impl<S: LocalService> RequestContext<S> {
         let request = one_message(&LeaseKeepAliveRequest { id });
         let mut responses = self.client.call(rpc::LEASE_KEEP_ALIVE.path(), request).await;
         let message = responses.single_message().await?;
-        let renewed = LeaseKeepAliveResponse::decode(message)
-            .map_err(|error| Problem::internal(&error.to_string()))?;
+        let renewed = LeaseKeepAliveResponse::decode(message)?;
         if renewed.ttl <= 0 {
             return Err(lease_not_found());
         }

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::conditions::Conditions;
 use super::problem::Problem;
 use super::query::Query;
-use super::{HandlerResult, RequestContext, decode_pair, set_revision};
+use super::{HandlerResult, RequestContext, set_revision};
 
 const PAGE_ITEMS_DEFAULT: i64 = 100;
 const PAGE_ITEMS_MAX: i64 = 1000;
@@ -63,7 +63,7 @@ impl<S: LocalService> RequestContext<S> {
         // All pages are read at the revision of the first one.
         let revision = if request.revision > 0 { request.revision } else { store_revision };
         let pairs: Vec<KeyValue> =
-            response.kvs.iter().map(decode_pair).collect::<Result<_, _>>()?;
+            response.kvs.iter().map(|pair| pair.decode()).collect::<Result<_, _>>()?;
         let item_count = i64::try_from(pairs.len()).unwrap_or(i64::MAX);
         let mut page = Map::new();
         page.insert("revision".into(), revision.into());

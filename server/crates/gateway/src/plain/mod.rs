@@ -24,7 +24,6 @@ use http::{header, request};
 use http_body_util::BodyExt;
 use metastore_grpc::in_process::{InProcessClient, LocalService};
 use metastore_grpc::{RequestBody, ResponseBody, http_response, rpc};
-use metastore_proto::KeyValue;
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_revision_model::key_encoding;
 
@@ -98,10 +97,7 @@ impl<S: LocalService> PlainApi<S> {
             parts,
         };
         let is_head = context.parts.method == Method::HEAD;
-        let mut response = match context.handle(body).await {
-            Ok(response) => response,
-            Err(problem) => problem.into_response(),
-        };
+        let mut response = context.handle(body).await.unwrap_or_else(Problem::into_response);
         add_cors_headers(response.headers_mut());
         if is_head {
             *response.body_mut() = ResponseBody::default();
@@ -179,10 +175,6 @@ impl<S: LocalService> RequestContext<S> {
         }
         Ok(received.freeze())
     }
-}
-
-fn decode_pair(pair: &metastore_proto::EncodedKeyValue) -> Result<KeyValue, Problem> {
-    pair.decode().map_err(|error| Problem::internal(&error.to_string()))
 }
 
 fn json(status: StatusCode, body: Bytes) -> Response<ResponseBody> {

@@ -29,11 +29,6 @@ impl Problem {
         Self::new(StatusCode::BAD_REQUEST, detail)
     }
 
-    /// An internal error.
-    pub fn internal(detail: &str) -> Self {
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, detail)
-    }
-
     /// The body exceeds `--max-request-bytes`.
     pub fn too_large(limit_bytes: usize) -> Self {
         Self::new(
@@ -96,6 +91,12 @@ fn to_http_status(status: &Status) -> StatusCode {
         .iter()
         .find(|(error, _)| error.matches(status))
         .map_or_else(|| http_status(status.code()), |(_, status)| *status)
+}
+
+impl From<prost::DecodeError> for Problem {
+    fn from(error: prost::DecodeError) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
+    }
 }
 
 impl From<Status> for Problem {
