@@ -282,14 +282,11 @@ mod tests {
 
     use super::*;
 
-    fn round_trip(name: &str, json: &str) -> Result<String, String> {
+    fn round_trip(name: &str, json: &str) -> Result<String, JsonError> {
         let descriptor = message(name);
-        let bytes = json_reader(json.as_bytes())
-            .next_message(&descriptor)
-            .map_err(|error| error.to_string())?;
-        let bytes = bytes.ok_or("incomplete")?;
+        let bytes = json_reader(json.as_bytes()).next_message(&descriptor)?.expect("a whole value");
         let mut out = String::new();
-        protobuf_to_json(bytes.into(), &descriptor, &mut out).map_err(|error| error.to_string())?;
+        protobuf_to_json(bytes.into(), &descriptor, &mut out).expect("a valid message");
         Ok(out)
     }
 
@@ -435,6 +432,7 @@ mod tests {
             ("Compare", r#"{"version":1,"lease":1}"#, "line 1 column 23"),
         ] {
             let error = round_trip(&format!("etcdserverpb.{name}"), json).expect_err(json);
+            let error = error.to_string();
             assert!(error.starts_with("malformed JSON: "), "{json}: {error}");
             assert!(error.ends_with(position), "{json}: {error}");
         }
