@@ -38,71 +38,48 @@ impl FeatureGate {
     }
 }
 
-const fn gate(
-    name: &'static str,
-    is_alpha: bool,
-    default: bool,
-    help: &'static str,
-) -> FeatureGate {
-    FeatureGate { name, is_alpha, default, help, has_effect: true }
+/// An alpha gate, which is disabled by default.
+const fn alpha(name: &'static str, help: &'static str) -> FeatureGate {
+    FeatureGate { name, is_alpha: true, default: false, help, has_effect: true }
+}
+
+/// A beta gate, which is enabled by default.
+const fn beta(name: &'static str, help: &'static str) -> FeatureGate {
+    FeatureGate { is_alpha: false, default: true, ..alpha(name, help) }
 }
 
 /// The gates of etcd 3.7, sorted by name.
 pub const FEATURE_GATES: &[FeatureGate] = &[
-    gate(
-        "CompactHashCheck",
-        true,
-        false,
-        "the leader compares the members' data after compactions",
-    ),
-    gate(
+    alpha("CompactHashCheck", "the leader compares the members' data after compactions"),
+    beta(
         "FastLeaseKeepAlive",
-        false,
-        true,
         "if disabled, a lease renewal waits until all committed entries are applied",
     ),
-    gate(
+    alpha(
         "InitialCorruptCheck",
-        true,
-        false,
         "a member compares its data with its peers before serving clients; kubeadm enables this gate",
     ),
-    gate(
+    alpha(
         "LeaseCheckpoint",
-        true,
-        false,
         "after a leader change, leases keep their remaining TTL instead of being reset",
     ),
-    gate(
+    alpha(
         "LeaseCheckpointPersist",
-        true,
-        false,
         "no effect: checkpoints are always stored, as in etcd since 3.6",
     )
     .without_effect(),
-    gate(
+    alpha(
         "PriorityRequest",
-        true,
-        false,
         "an overloaded member still accepts lease revocations, until its backlog is twice the normal limit",
     ),
-    gate(
+    alpha(
         "SetMemberLocalAddr",
-        true,
-        false,
         "connections to other members come from the first IP address in --initial-advertise-peer-urls that is not loopback",
     ),
-    gate(
-        "StopGRPCServiceOnDefrag",
-        true,
-        false,
-        "no effect: defragmentation does not block requests",
-    )
-    .without_effect(),
-    gate(
+    alpha("StopGRPCServiceOnDefrag", "no effect: defragmentation does not block requests")
+        .without_effect(),
+    beta(
         "TxnModeWriteWithSharedBuffer",
-        false,
-        true,
         "no effect: this gate controls a buffer in etcd's bbolt backend",
     )
     .without_effect(),
