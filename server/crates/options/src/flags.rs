@@ -41,7 +41,6 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                 if argument == "--" { rest.next().cloned() } else { Some(argument.clone()) };
             break;
         };
-        let mut value = value.map(str::to_owned);
         let flag = Flag::find(name).ok_or_else(|| match name {
             "h" | "help" => FlagError::Help,
             _ => {
@@ -49,13 +48,15 @@ pub fn parse(arguments: &[String]) -> Result<CommandLine, FlagError> {
                 FlagError::Invalid(format!("flag provided but not defined: -{name}{hint}"))
             }
         })?;
-        if !flag.is_bool_flag() && value.is_none() {
-            value =
-                Some(rest.next().cloned().ok_or_else(|| {
-                    FlagError::Invalid(format!("flag needs an argument: -{name}"))
-                })?);
-        }
-        flag.apply(&mut command_line, name, value)?;
+        let text = match value {
+            Some(value) => value,
+            None if flag.is_bool_flag() => "true",
+            None => rest
+                .next()
+                .map(String::as_str)
+                .ok_or_else(|| FlagError::Invalid(format!("flag needs an argument: -{name}")))?,
+        };
+        flag.apply(&mut command_line, name, text)?;
     }
     Ok(command_line)
 }
@@ -103,20 +104,19 @@ impl Flag {
         self,
         command_line: &mut CommandLine,
         name: &str,
-        value: Option<String>,
+        text: &str,
     ) -> Result<(), FlagError> {
-        let text = value.unwrap_or_else(|| "true".to_owned());
         match self {
-            Self::ConfigFile => command_line.config_file = Some(text),
+            Self::ConfigFile => command_line.config_file = Some(text.to_owned()),
             Self::Version => {
-                command_line.version = parse_boolean(&text)
-                    .map_err(|error| bad_value(name, &text, true, &error.to_string()))?;
+                command_line.version = parse_boolean(text)
+                    .map_err(|error| bad_value(name, text, true, &error.to_string()))?;
             }
             Self::Setting(key) => {
                 let is_boolean = matches!(key.kind(), super::value::Kind::Boolean);
-                command_line.settings.set_text(key, &text).map_err(|error| {
+                command_line.settings.set_text(key, text).map_err(|error| {
                     let error = error.to_string() + &hints::for_invalid_value(key.kind());
-                    bad_value(name, &text, is_boolean, &error)
+                    bad_value(name, text, is_boolean, &error)
                 })?;
             }
         }

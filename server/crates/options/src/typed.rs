@@ -14,6 +14,7 @@ use super::mirror::MirrorSettings;
 use super::options::{OPTIONS, Options, find, is_legacy};
 use super::settings::Settings;
 use super::tls;
+use super::validate::option_default;
 use super::value::{Kind, Value};
 
 /// A member's configuration: the fields of [`Options`], plus settings derived from several of them.
@@ -114,9 +115,9 @@ impl Config {
             "snapshot-count" | "snapshot-catchup-entries"
                 if self.settings.value(name) == Value::Unsigned(0) =>
             {
-                find(name).expect("the option is in OPTIONS").default.to_owned()
+                option_default(name).to_owned()
             }
-            "v2-deprecation" => find(name).expect("the option is in OPTIONS").default.to_owned(),
+            "v2-deprecation" => option_default(name).to_owned(),
             "compaction-batch-limit" => self.compaction_batch_limit.to_string(),
             "compaction-sleep-interval" => format_go_duration(self.compaction_sleep_interval),
             "watch-progress-notify-interval" => {

@@ -188,7 +188,7 @@ fn resolve_initial_cluster(options: &mut Options, uses_default_host: bool) {
     options.initial_cluster_text = members.join(",");
 }
 
-fn option_default(name: &str) -> &'static str {
+pub(super) fn option_default(name: &str) -> &'static str {
     find(name).expect("the option is in OPTIONS").default
 }
 
