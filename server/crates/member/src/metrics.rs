@@ -43,15 +43,11 @@ pub fn collect(member: &Member, families: &mut Families) -> Result<(), EngineErr
 
 fn collect_storage_health(member: &Member, families: &mut Families) {
     let (health, totals) = (&member.health, member.health.totals());
-    for (name, value) in [
-        ("metastore_storage_corrupt", to_gauge(health.corruption().is_some())),
-        ("metastore_storage_repairing", to_gauge(health.kind_under_repair().is_some())),
-        ("metastore_storage_corruptions_total", totals.detections as f64),
-        ("metastore_storage_repairs_total", totals.repairs as f64),
-        ("metastore_scrub_last_success_timestamp_seconds", totals.scrubbed_at as f64),
-    ] {
-        families.add(name, value);
-    }
+    families.add("metastore_storage_corrupt", to_gauge(health.corruption().is_some()));
+    families.add("metastore_storage_repairing", to_gauge(health.kind_under_repair().is_some()));
+    families.add("metastore_storage_corruptions_total", totals.detections as f64);
+    families.add("metastore_storage_repairs_total", totals.repairs as f64);
+    families.add("metastore_scrub_last_success_timestamp_seconds", totals.scrubbed_at as f64);
 }
 
 fn hex(id: MemberId) -> String {
@@ -63,16 +59,15 @@ fn to_gauge(value: bool) -> f64 {
 }
 
 fn collect_identity(member: &Member, families: &mut Families) {
-    let add_info = |name: &str, label: &'static str, value: String, families: &mut Families| {
+    let mut add_info = |name: &str, label: &'static str, value: String| {
         families.add_labelled(name, vec![(label, value)], 1.0);
     };
-    let server_version = version::ETCD_VERSION.to_owned();
-    add_info("etcd_server_version", "server_version", server_version, families);
-    add_info("etcd_server_id", "server_id", hex(member.replication.member_id), families);
+    add_info("etcd_server_version", "server_version", version::ETCD_VERSION.to_owned());
+    add_info("etcd_server_id", "server_id", hex(member.replication.member_id));
     if let Some(cluster) = &member.member_list.current().cluster_version {
         // Major and minor only, as in etcd.
         let major_minor = cluster.rsplit_once('.').map_or(&**cluster, |(prefix, _)| prefix);
-        add_info("etcd_cluster_version", "cluster_version", major_minor.to_owned(), families);
+        add_info("etcd_cluster_version", "cluster_version", major_minor.to_owned());
     }
     families.add_labelled(
         "metastore_build_info",
@@ -98,20 +93,14 @@ fn collect_leadership(member: &Member, families: &mut Families) {
     let applied = member.applied_index();
     // The Raft status may be stale. The commit index is never below the applied index.
     let committed = committed.max(applied);
-    for (name, value) in [
-        ("etcd_server_has_leader", to_gauge(leader.is_some())),
-        ("etcd_server_is_leader", to_gauge(leader == Some(member.replication.member_id))),
-        ("etcd_server_is_learner", to_gauge(member.is_learner())),
-        ("etcd_server_proposals_committed_total", committed as f64),
-        ("etcd_server_proposals_applied_total", applied as f64),
-        ("metastore_apply_backlog_entries", (committed - applied) as f64),
-        (
-            "etcd_server_quota_backend_bytes",
-            member.keyspace.space().quota_bytes().map_or(-1.0, |bytes| bytes as f64),
-        ),
-    ] {
-        families.add(name, value);
-    }
+    let quota = member.keyspace.space().quota_bytes().map_or(-1.0, |bytes| bytes as f64);
+    families.add("etcd_server_has_leader", to_gauge(leader.is_some()));
+    families.add("etcd_server_is_leader", to_gauge(leader == Some(member.replication.member_id)));
+    families.add("etcd_server_is_learner", to_gauge(member.is_learner()));
+    families.add("etcd_server_proposals_committed_total", committed as f64);
+    families.add("etcd_server_proposals_applied_total", applied as f64);
+    families.add("metastore_apply_backlog_entries", (committed - applied) as f64);
+    families.add("etcd_server_quota_backend_bytes", quota);
 }
 
 fn peer_labels(member: &Member, other: MemberId) -> Labels {
@@ -143,17 +132,13 @@ fn collect_peers(member: &Member, families: &mut Families) {
 }
 
 fn collect_consensus(counters: &CounterValues, families: &mut Families) {
-    for (name, value) in [
-        ("etcd_server_leader_changes_seen_total", counters.leader_changes),
-        ("etcd_server_heartbeat_send_failures_total", counters.late_heartbeats),
-        ("etcd_server_read_indexes_failed_total", counters.read_index_failures),
-        ("metastore_entries_appended_total", counters.entries_appended),
-        ("metastore_read_index_rounds_total", counters.read_index_rounds),
-        ("metastore_snapshots_built_total", counters.snapshots_built),
-        ("metastore_peer_connections_rejected_total", counters.connections_rejected),
-    ] {
-        families.add(name, value as f64);
-    }
+    families.add("etcd_server_leader_changes_seen_total", counters.leader_changes as f64);
+    families.add("etcd_server_heartbeat_send_failures_total", counters.late_heartbeats as f64);
+    families.add("etcd_server_read_indexes_failed_total", counters.read_index_failures as f64);
+    families.add("metastore_entries_appended_total", counters.entries_appended as f64);
+    families.add("metastore_read_index_rounds_total", counters.read_index_rounds as f64);
+    families.add("metastore_snapshots_built_total", counters.snapshots_built as f64);
+    families.add("metastore_peer_connections_rejected_total", counters.connections_rejected as f64);
     for (member, peer) in &counters.peers {
         let to = || vec![("To", hex(*member))];
         let from = || vec![("From", hex(*member))];
@@ -209,25 +194,17 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
     let reader = member.keyspace.reader();
     let size = reader.size()?;
     let counters = reader.counters();
-    for (name, value) in [
-        ("etcd_mvcc_range_total", counters.ranges),
-        ("etcd_mvcc_put_total", counters.puts),
-        ("etcd_mvcc_delete_total", counters.deletes),
-        ("etcd_mvcc_txn_total", counters.transactions),
-        ("etcd_debugging_mvcc_total_put_size_in_bytes", counters.put_bytes),
-        ("etcd_debugging_mvcc_db_compaction_keys_total", counters.collected_records),
-        ("etcd_mvcc_db_total_size_in_bytes", size.physical_bytes),
-        ("etcd_mvcc_db_total_size_in_use_in_bytes", size.used_bytes),
-    ] {
-        families.add(name, value as f64);
-    }
-    for (name, value) in [
-        ("etcd_debugging_mvcc_keys_total", reader.key_count()?),
-        ("etcd_debugging_mvcc_current_revision", reader.revision()),
-        ("etcd_debugging_mvcc_compact_revision", reader.compact_revision()),
-    ] {
-        families.add(name, value as f64);
-    }
+    families.add("etcd_mvcc_range_total", counters.ranges as f64);
+    families.add("etcd_mvcc_put_total", counters.puts as f64);
+    families.add("etcd_mvcc_delete_total", counters.deletes as f64);
+    families.add("etcd_mvcc_txn_total", counters.transactions as f64);
+    families.add("etcd_debugging_mvcc_total_put_size_in_bytes", counters.put_bytes as f64);
+    families.add("etcd_debugging_mvcc_db_compaction_keys_total", counters.collected_records as f64);
+    families.add("etcd_mvcc_db_total_size_in_bytes", size.physical_bytes as f64);
+    families.add("etcd_mvcc_db_total_size_in_use_in_bytes", size.used_bytes as f64);
+    families.add("etcd_debugging_mvcc_keys_total", reader.key_count()? as f64);
+    families.add("etcd_debugging_mvcc_current_revision", reader.revision() as f64);
+    families.add("etcd_debugging_mvcc_compact_revision", reader.compact_revision() as f64);
     if let Some(disk) = member.disk_space() {
         families.add("metastore_disk_free_bytes", disk.free as f64);
         families.add("metastore_disk_size_bytes", disk.total as f64);
@@ -237,16 +214,12 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
 
 fn collect_watches(member: &Member, families: &mut Families) {
     let statistics = member.keyspace.hub().statistics();
-    for (name, value) in [
-        ("etcd_debugging_mvcc_watch_stream_total", statistics.streams),
-        ("etcd_debugging_mvcc_watcher_total", statistics.watchers),
-        ("etcd_debugging_mvcc_slow_watcher_total", statistics.slow_watchers),
-        ("etcd_debugging_mvcc_pending_events_total", statistics.queued_events),
-        ("metastore_watch_queued_bytes", statistics.queued_bytes),
-        ("metastore_watch_inbox_bytes", statistics.inbox_bytes),
-        ("metastore_watch_recent_bytes", statistics.recent_bytes),
-    ] {
-        families.add(name, value as f64);
-    }
+    families.add("etcd_debugging_mvcc_watch_stream_total", statistics.streams as f64);
+    families.add("etcd_debugging_mvcc_watcher_total", statistics.watchers as f64);
+    families.add("etcd_debugging_mvcc_slow_watcher_total", statistics.slow_watchers as f64);
+    families.add("etcd_debugging_mvcc_pending_events_total", statistics.queued_events as f64);
+    families.add("metastore_watch_queued_bytes", statistics.queued_bytes as f64);
+    families.add("metastore_watch_inbox_bytes", statistics.inbox_bytes as f64);
+    families.add("metastore_watch_recent_bytes", statistics.recent_bytes as f64);
     families.add("metastore_watch_responses_total", statistics.responses_sent as f64);
 }

@@ -1,6 +1,6 @@
 //! Metric families built at scrape time from values kept elsewhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prometheus::proto::{
     Bucket, Counter, Gauge, Histogram, LabelPair, Metric as Sample, MetricFamily, MetricType,
@@ -32,7 +32,7 @@ impl Families {
     pub fn add_all(&mut self, name: &str, samples: impl IntoIterator<Item = (Labels, f64)>) {
         let kind = catalog::find(name).kind;
         for (labels, value) in samples {
-            let mut sample = self.sample(name, labels);
+            let mut sample = Self::sample(name, labels);
             match kind {
                 Kind::Counter => {
                     let mut counter = Counter::default();
@@ -74,25 +74,18 @@ impl Families {
         histogram.set_bucket(buckets);
         histogram.set_sample_count(counts.iter().sum());
         histogram.set_sample_sum(sum);
-        let mut sample = self.sample(name, labels);
+        let mut sample = Self::sample(name, labels);
         sample.set_histogram(histogram);
         self.push(name, sample);
     }
 
-    fn sample(&self, name: &str, mut labels: Labels) -> Sample {
+    fn sample(name: &str, mut labels: Labels) -> Sample {
         debug_assert_eq!(
-            {
-                let mut names: Vec<_> = labels.iter().map(|(name, _)| *name).collect();
-                names.sort_unstable();
-                names
-            },
-            {
-                let mut names = catalog::find(name).labels.to_vec();
-                names.sort_unstable();
-                names
-            },
+            labels.iter().map(|(name, _)| name).collect::<BTreeSet<_>>(),
+            catalog::find(name).labels.iter().collect::<BTreeSet<_>>(),
             "labels of {name}"
         );
+        debug_assert_eq!(labels.len(), catalog::find(name).labels.len(), "labels of {name}");
         // Go's Prometheus client also sorts labels.
         labels.sort_unstable_by_key(|(name, _)| *name);
         let pairs = labels
