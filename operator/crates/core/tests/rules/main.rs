@@ -1436,7 +1436,7 @@ fn defrag_runs_on_one_member_at_a_time_and_is_rate_limited() {
 
 #[test]
 fn member_leaves_join_mode_once_it_has_started() {
-    let require_data =
+    let set_run_mode =
         Action::SetStartMode { name: "m3".into(), start: StartMode::Run, member_id: Some(3) };
     let with_joining_member = || {
         let (spec, mut observed) = healthy_cluster(3);
@@ -1446,21 +1446,21 @@ fn member_leaves_join_mode_once_it_has_started() {
         (spec, observed)
     };
     let (spec, mut observed) = with_joining_member();
-    assert_eq!(next_action(&spec, &observed), require_data);
+    assert_eq!(next_action(&spec, &observed), set_run_mode);
     // The member responds, but there is no quorum to list members. It could lose its volume before the quorum returns.
     observed.member_list = None;
-    assert_eq!(next_action(&spec, &observed), require_data);
+    assert_eq!(next_action(&spec, &observed), set_run_mode);
     // The member responds, but the member list does not have its name yet.
     let (spec, mut observed) = with_joining_member();
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_eq!(next_action(&spec, &observed), require_data);
+    assert_eq!(next_action(&spec, &observed), set_run_mode);
     // The member is unresponsive, but the member list has its name.
     let (spec, mut observed) = with_joining_member();
     fail_member(&mut observed, 3);
-    assert_eq!(next_action(&spec, &observed), require_data);
+    assert_eq!(next_action(&spec, &observed), set_run_mode);
     // The member has never started.
     observed.member_list.as_mut().unwrap()[2].name = String::new();
-    assert_ne!(next_action(&spec, &observed), require_data);
+    assert_ne!(next_action(&spec, &observed), set_run_mode);
 }
 
 /// A cluster with a newly added learner, m4, that does not respond.
