@@ -63,7 +63,7 @@ impl Display for Action {
             Self::SetFinalizer { present: true } => f.write_str("add the finalizer"),
             Self::SetFinalizer { present: false } => f.write_str("remove the finalizer"),
             Self::DeleteData => {
-                f.write_str("delete the volumes, Secrets and identity of the cluster")
+                f.write_str("delete the volumes, Secrets and identity ConfigMap of the cluster")
             }
         }
     }

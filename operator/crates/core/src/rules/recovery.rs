@@ -224,9 +224,9 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     }
     let better = better_survivor(context.observed, survivor)?;
     if damage(context.observed, survivor).is_some() {
-        return Some(format!("the storage of {name} is damaged: {better} must be the survivor"));
+        return Some(format!("the storage of {name} is damaged: choose {better} as the survivor"));
     }
-    Some(format!("{better} is more up to date than {name}: it must be the survivor"))
+    Some(format!("{better} is more up to date than {name}: choose {better} as the survivor"))
 }
 
 /// Returns the member with the highest commit index, if the requested survivor is behind it or is not responding.

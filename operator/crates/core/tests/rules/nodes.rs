@@ -137,8 +137,7 @@ fn a_cordon_does_not_move_a_quorum_onto_one_node() {
     assert_waits(&spec, &observed);
 }
 
-/// Expects the next action to change the cluster's `PersistedState`, and applies that
-/// change.
+/// Expects the next action to change the cluster's `PersistedState`, and applies that change.
 fn apply_next_change(spec: &ClusterSpec, observed: &mut Observation) -> StateUpdate {
     let change = next_change(spec, observed);
     apply_change(observed, &change, now());
