@@ -51,7 +51,7 @@ impl Applier<'_> {
         {
             apply(client, &claim(self.cluster, name)).await?;
         }
-        let set = stateful_set(self.cluster, name, phase.as_str(), 1, restore)?;
+        let set = stateful_set(self.cluster, name, phase.into(), 1, restore)?;
         apply(client, &set).await?;
         Ok(())
     }
@@ -69,7 +69,7 @@ impl Applier<'_> {
             StartMode::Join(_) => MemberPhase::Joining,
             StartMode::Run => MemberPhase::Running,
         };
-        let mut annotations = string_map([(names::PHASE_ANNOTATION, phase.as_str())]);
+        let mut annotations = string_map([(names::PHASE_ANNOTATION, phase.into())]);
         if let Some(id) = member_id {
             annotations.insert(names::MEMBER_ID_ANNOTATION.to_owned(), format!("{id:x}"));
         }
@@ -107,14 +107,14 @@ impl Applier<'_> {
             .await?;
         }
         let replicas = member.desired_replicas;
-        let set = stateful_set(self.cluster, name, member.phase.as_str(), replicas, restore)?;
+        let set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore)?;
         apply(client, &set).await?;
         Ok(())
     }
 
     pub(crate) async fn force_new_cluster(&self, name: &str) -> anyhow::Result<()> {
         let client = &self.context.client;
-        let phase = MemberPhase::Recovering.as_str();
+        let phase = MemberPhase::Recovering.into();
         // Set the phase annotation first. The config below forces a new cluster on every start, and the operator
         // reverts that config only for members in the Recovering phase.
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
@@ -130,7 +130,7 @@ impl Applier<'_> {
         let client = &self.context.client;
         let start = MemberStart::ResetRootPassword;
         apply(client, &config_map(self.cluster, name, &start)).await?;
-        let phase = MemberPhase::Running.as_str();
+        let phase = MemberPhase::Running.into();
         let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;

@@ -33,7 +33,7 @@ pub(crate) fn member(
     let name = set.name_any();
     let annotation = |key: &str| set.annotations().get(key).cloned();
     let phase = annotation(names::PHASE_ANNOTATION)
-        .map_or(MemberPhase::Running, |text| MemberPhase::parse(&text));
+        .map_or(MemberPhase::Running, |text| text.parse().unwrap_or_default());
     let initial_cluster_for_new_member = match phase {
         MemberPhase::Joining => config_maps
             .get(&name)

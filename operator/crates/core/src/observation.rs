@@ -323,8 +323,9 @@ pub enum StorageState {
     Repairing(String),
 }
 
-/// The lifecycle phase of a member.
-#[derive(Clone, Copy, Debug, Default, Eq, PartialEq)]
+/// The lifecycle phase of a member, stored in an annotation. The default is the most restrictive phase.
+#[derive(Clone, Copy, Debug, Default, Eq, PartialEq, strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum MemberPhase {
     /// The member may bootstrap the cluster.
     Bootstrapping,
@@ -335,28 +336,6 @@ pub enum MemberPhase {
     Running,
     /// The member is being forced into a single-member cluster after quorum loss.
     Recovering,
-}
-
-impl MemberPhase {
-    /// Returns the annotation value.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Bootstrapping => "bootstrapping",
-            Self::Joining => "joining",
-            Self::Running => "running",
-            Self::Recovering => "recovering",
-        }
-    }
-
-    /// Parses the annotation. Unknown values map to `Running`, the most restrictive phase.
-    pub fn parse(text: &str) -> Self {
-        match text {
-            "bootstrapping" => Self::Bootstrapping,
-            "joining" => Self::Joining,
-            "recovering" => Self::Recovering,
-            _ => Self::Running,
-        }
-    }
 }
 
 /// A Pod.
