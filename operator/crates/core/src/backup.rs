@@ -266,12 +266,12 @@ impl BackupTransition<'_> {
     fn failure_message(&self, kind: &str, message: &str) -> String {
         let mut conditions = self.status.conditions.iter();
         let pending = conditions.find(|c| c.type_ == kind && c.reason == reasons::JOB_PENDING);
-        pending.map_or_else(
-            || message.to_owned(),
-            |pending| {
+        match pending {
+            Some(pending) => {
                 format!("{message}. Before it failed, the Job was pending: {}", pending.message)
-            },
-        )
+            }
+            None => message.to_owned(),
+        }
     }
 
     fn poll_backup(&mut self) -> BackupAction {

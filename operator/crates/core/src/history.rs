@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::HistoryStatus;
 use metastore_operator_api::conditions::reasons;
 
 use crate::job::JobState;
 use crate::observation::HistoryReport;
+use crate::readiness::truncate_to_seconds;
 use crate::step::Context;
 
 /// How far the archive may lag, beyond its upload interval, before BackupHealthy becomes false.
@@ -49,23 +49,22 @@ pub(crate) fn is_test_restore_due(context: &Context<'_>) -> bool {
 /// the spec has no `history`.
 pub(crate) fn status(context: &Context<'_>) -> Option<HistoryStatus> {
     context.spec.history.as_ref()?;
-    // Kubernetes timestamps have a resolution of one second.
-    let truncate = |time: Timestamp| Timestamp::from_second(time.as_second()).ok().map(Time);
+    let truncate = |time| Time(truncate_to_seconds(time));
     let mut status = context.observed.previous_status.history.clone().unwrap_or_default();
     let unknown_since = status.unknown_since.take();
     if let Some(report) = freshest_report(context) {
-        status.from = report.from.and_then(truncate);
-        status.until = report.until.and_then(truncate);
+        status.from = report.from.map(truncate);
+        status.until = report.until.map(truncate);
         status.revision = Some(report.revision);
         status.gaps = report.gaps;
-        status.last_gap = report.last_gap.and_then(truncate);
+        status.last_gap = report.last_gap.map(truncate);
     } else if should_be_archiving(context) {
-        status.unknown_since = unknown_since.or(truncate(context.now));
+        status.unknown_since = unknown_since.or(Some(truncate(context.now)));
     }
     match &context.observed.history.test_restore {
         _ if !is_test_restore_due(context) => {}
         JobState::Succeeded(_) => {
-            status.last_verified = truncate(context.now);
+            status.last_verified = Some(truncate(context.now));
             status.verification_error = None;
         }
         JobState::Failed(message) => status.verification_error = Some(message.clone()),

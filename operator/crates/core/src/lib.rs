@@ -66,4 +66,3 @@ pub use status_change::StatusChange;
 pub use step::Decision;
 pub use task_status::*;
 pub use user::*;
-pub use version::Version;

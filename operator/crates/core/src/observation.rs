@@ -119,12 +119,14 @@ impl Observation {
         self.members.iter().filter_map(|member| member.probe.response())
     }
 
+    fn is_bootstrapped(&self) -> bool {
+        self.persisted.as_ref().is_some_and(|persisted| persisted.cluster_id.is_some())
+    }
+
     /// Whether clients may be routed to the members: only when the cluster is bootstrapped, and authentication is
     /// enabled if the spec requires it.
     pub fn may_serve_clients(&self, spec: &ClusterSpec) -> bool {
-        let persisted = self.persisted.as_ref();
-        let is_bootstrapped = persisted.is_some_and(|persisted| persisted.cluster_id.is_some());
-        is_bootstrapped && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
+        self.is_bootstrapped() && !(spec.auth.enabled && self.is_auth_enabled == Some(false))
     }
 
     /// Whether Pods should use TLS to call the Service. While TLS is being enabled, some backends still lack it.
@@ -135,9 +137,7 @@ impl Observation {
     /// Whether the root password can be changed: none is set yet, the operator's user can set it, or the members
     /// reject all logins, in which case a member resets it on startup.
     pub fn can_set_root_password(&self) -> bool {
-        let persisted = self.persisted.as_ref();
-        let is_bootstrapped = persisted.is_some_and(|persisted| persisted.cluster_id.is_some());
-        !is_bootstrapped
+        !self.is_bootstrapped()
             || self.is_auth_enabled == Some(false)
             || matches!(self.login, LoginState::Operator | LoginState::Rejected)
     }

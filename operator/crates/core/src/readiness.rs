@@ -42,14 +42,12 @@ impl Readiness {
 
     /// Derives readiness from the phase of a task or backup.
     pub(crate) fn from_phase(phase: JobPhase, message: String) -> Self {
-        match phase {
-            JobPhase::Pending => Self::reconciling("Pending", message),
-            JobPhase::Running => Self::reconciling("Running", message),
-            JobPhase::Verifying => Self::reconciling("Verifying", message),
-            JobPhase::Succeeded => Self::ready("Succeeded", message),
-            JobPhase::Failed => Self::stalled("Failed", message),
-            JobPhase::Rejected => Self::stalled("Rejected", message),
-        }
+        let state = match phase {
+            JobPhase::Pending | JobPhase::Running | JobPhase::Verifying => State::Reconciling,
+            JobPhase::Succeeded => State::Ready,
+            JobPhase::Failed | JobPhase::Rejected => State::Stalled,
+        };
+        Self { state, reason: format!("{phase:?}"), message }
     }
 
     /// Replaces the three conditions, moving them to the end of the list.

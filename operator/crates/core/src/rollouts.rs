@@ -89,11 +89,11 @@ impl RolloutLimiter {
         if !needs_slot || !is_operator_upgrade_rollout(observed) {
             return true;
         }
-        let holds_or_can_take_slot = self.holds_or_can_take_slot(name);
-        if holds_or_can_take_slot {
+        let is_admitted = self.holds_or_can_take_slot(name);
+        if is_admitted {
             self.clusters.insert(name.clone());
         }
-        holds_or_can_take_slot
+        is_admitted
     }
 
     /// Forgets a cluster that was deleted.

@@ -63,7 +63,7 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
             names::MANAGED_BY
         ),
         members,
-        operation: None,
+        operation: operation(context, why),
         mirror: observed.mirror.clone().or(observed.previous_status.mirror.clone()),
         capacity: capacity(observed),
         alarms: alarms(observed),
@@ -75,7 +75,6 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         endpoints: Some(endpoints(context)),
         conditions: Vec::new(),
     };
-    status.operation = operation(context, why);
     status.conditions = all_conditions(context, why, &status);
     status.phase = phase(context, &status);
     status
@@ -501,10 +500,7 @@ fn format_name_and_message(member: &MemberStatus) -> String {
 /// Returns the condition reason if any member is corrupt or repairing. Corrupt takes precedence.
 fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
     let is_present = |state: &MemberState| status.members.iter().any(|m| m.state == *state);
-    [MemberState::Corrupt, MemberState::Repairing]
-        .into_iter()
-        .find(is_present)
-        .and_then(damage_reason)
+    damage_reason([MemberState::Corrupt, MemberState::Repairing].into_iter().find(is_present)?)
 }
 
 fn all_members_ready(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {

@@ -23,13 +23,8 @@ fn domain_of<'a>(observed: &'a Observation, node: &'a str, key: &str) -> Option<
     if key == HOSTNAME {
         return Some(node);
     }
-    observed
-        .nodes
-        .iter()
-        .find(|candidate| candidate.name == node)?
-        .labels
-        .get(key)
-        .map(String::as_str)
+    let node = observed.nodes.iter().find(|candidate| candidate.name == node)?;
+    node.labels.get(key).map(String::as_str)
 }
 
 fn voters_in<'a>(observed: &'a Observation, key: &str, value: &str) -> Vec<&'a MemberObservation> {

@@ -4,13 +4,10 @@ use std::fmt;
 
 /// A semantic version, without pre-release or build metadata.
 #[derive(Clone, Copy, Debug, Eq, Ord, PartialEq, PartialOrd)]
-pub struct Version {
-    /// Major number.
-    pub major: u64,
-    /// Minor number.
-    pub minor: u64,
-    /// Patch number.
-    pub patch: u64,
+pub(crate) struct Version {
+    major: u64,
+    minor: u64,
+    patch: u64,
 }
 
 impl fmt::Display for Version {
@@ -21,7 +18,7 @@ impl fmt::Display for Version {
 
 impl Version {
     /// Parses versions such as `1.4.2`, `v1.4.2` and `1.4.2-rc.1`.
-    pub fn parse(text: &str) -> Option<Self> {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let core = text.trim_start_matches('v').split(['-', '+']).next()?;
         let mut numbers = core.split('.').map(|part| part.parse::<u64>().ok());
         let version =

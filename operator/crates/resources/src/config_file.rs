@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metastore_operator_api::{CompactionMode, LogLevel, names};
+use metastore_operator_api::{CompactionMode, names};
 use serde_json::{Value, json};
 
 use crate::context::Cluster;
@@ -90,7 +90,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         ("advertise-client-urls".to_owned(), Value::from(cluster.client_urls(member).join(","))),
         ("heartbeat-interval".to_owned(), milliseconds(&config.heartbeat_interval, 100)),
         ("election-timeout".to_owned(), milliseconds(&config.election_timeout, 1000)),
-        ("log-level".to_owned(), Value::from(log_level(config.log_level))),
+        ("log-level".to_owned(), json!(config.log_level)),
     ]);
     if config.compaction.retention != "0" {
         let mode = match config.compaction.mode {
@@ -153,15 +153,6 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         file.entry("memory-budget-bytes".to_owned()).or_insert(bytes.into());
     }
     file
-}
-
-fn log_level(level: LogLevel) -> &'static str {
-    match level {
-        LogLevel::Debug => "debug",
-        LogLevel::Info => "info",
-        LogLevel::Warn => "warn",
-        LogLevel::Error => "error",
-    }
 }
 
 /// Renders the complete configuration file.

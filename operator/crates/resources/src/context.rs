@@ -83,11 +83,6 @@ impl Cluster<'_> {
         self.spec.tls.client.mode.schemes()[0]
     }
 
-    /// The scheme that members use to reach each other: `http` or `https`.
-    pub fn peer_scheme(&self) -> &'static str {
-        self.spec.tls.peer.mode.schemes()[0]
-    }
-
     /// Host name of a member.
     pub fn host(&self, member: &str) -> String {
         names::member_host(member, self.name, self.namespace, &self.spec.cluster_domain)
@@ -95,7 +90,8 @@ impl Cluster<'_> {
 
     /// The peer URL of a member.
     pub fn peer_url(&self, member: &str) -> String {
-        format!("{}://{}:{}", self.peer_scheme(), self.host(member), names::PEER_PORT)
+        let scheme = self.spec.tls.peer.mode.schemes()[0];
+        format!("{scheme}://{}:{}", self.host(member), names::PEER_PORT)
     }
 
     /// The URL at which the operator's Jobs reach a member.

@@ -8,8 +8,8 @@ use crate::classify::{ClusterHealth, observed_member};
 use crate::damage::damage;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation, TaskObservation};
 use crate::queries::{
-    is_pod_current, is_under_replacement_limit, list_entry_by_name, may_remove,
-    should_delete_claims,
+    has_lost_volume, is_claim_terminating, is_pod_current, is_under_replacement_limit,
+    list_entry_by_name, may_remove, should_delete_claims,
 };
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
@@ -213,8 +213,7 @@ fn rejection_reason(context: &Context<'_>, request: &RecoverQuorumTask) -> Optio
     let Some(survivor) = context.observed.member(name) else {
         return Some(format!("there is no member {name}"));
     };
-    let claim = survivor.claim.as_ref();
-    if claim.is_none_or(|claim| claim.is_lost || claim.is_deleting) {
+    if has_lost_volume(survivor) || is_claim_terminating(survivor) {
         return Some(format!("{name} has no volume"));
     }
     if survivor.probe.response().is_some_and(|response| response.is_learner) {
