@@ -200,10 +200,7 @@ fn task_replaces_a_corrupt_member_immediately() {
 fn corrupt_member_can_be_the_survivor_only_if_no_intact_member_responds() {
     let step_for = |reconciler: &mut Reconciler, survivor: &str| {
         reconciler.observed.tasks = vec![recovery_task("7", survivor)];
-        match reconciler.reconcile_after(1).action {
-            Action::Task { step, .. } => step,
-            other => panic!("{other:?}"),
-        }
+        task_step(reconciler.reconcile_after(1).action)
     };
     let mut reconciler = Reconciler::new(3);
     reconciler.observed.member_list = None;

@@ -30,8 +30,7 @@ fn with_history() -> (ClusterSpec, Observation) {
 /// Reconciles at `now() + seconds` and stores the status. Returns the BackupHealthy condition as one line.
 fn backup_health(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> String {
     observed.previous_status = decide(spec, observed, now() + Duration::from_secs(seconds)).status;
-    let mut all = observed.previous_status.conditions.iter();
-    let c = all.find(|c| c.type_ == conditions::BACKUP_HEALTHY).unwrap();
+    let c = condition(&observed.previous_status, conditions::BACKUP_HEALTHY);
     format!("{} {}: {}", c.status, c.reason, c.message)
 }
 
@@ -204,10 +203,7 @@ fn an_undo_does_not_start_after_it_has_expired() {
     let mut task = undo_task();
     task.spec.undo.as_mut().unwrap().expires_at = Some(Time(now()));
     observed.tasks = vec![task];
-    let step = |now| match decide(&spec, &observed, now).action {
-        Action::Task { step, .. } => step,
-        other => panic!("{other:?}"),
-    };
+    let step = |now| task_step(decide(&spec, &observed, now).action);
     assert_eq!(step(ago(1)), TaskStep::StartUndo);
     assert!(matches!(step(now()), TaskStep::Finish { phase: JobPhase::Failed, .. }));
 }

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator_api::{
-    AuthSpec, AutoGrow, BackupStore, BootstrapSpec, CertManagerIssuer, ClusterSpec, CompactTask,
-    CutoverTask, DefragTask, JobPhase, LocalReference, MaintenanceWindow, MemberState,
+    AuthSpec, AutoGrow, BackupStore, BootstrapSpec, CertManagerIssuer, ClusterSpec, ClusterStatus,
+    CompactTask, CutoverTask, DefragTask, JobPhase, LocalReference, MaintenanceWindow, MemberState,
     MemberStatus, MirrorBootstrap, MirrorPhase, MirrorStatus, MoveLeaderTask, OperationStatus,
     Phase, RecoverQuorumTask, ReplaceMemberTask, RestoreSource, RetainPolicy, ServiceTask,
     TaskSpec, TaskStatus, TlsIssuer, TlsMode, conditions,
@@ -119,6 +119,14 @@ fn lose_quorum(observed: &mut Observation) {
     observed.member_list = None;
 }
 
+/// A three-member cluster in which m3 has been down for `seconds`.
+fn with_member_down_for(seconds: u64) -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = healthy_cluster(3);
+    fail_member(&mut observed, 3);
+    set_unhealthy_for(&mut observed, "m3", seconds);
+    (spec, observed)
+}
+
 fn set_unhealthy_for(observed: &mut Observation, name: &str, seconds: u64) {
     set_state_for(observed, name, MemberState::Unhealthy, seconds);
 }
@@ -133,8 +141,12 @@ fn set_state_for(observed: &mut Observation, name: &str, state: MemberState, sec
     });
 }
 
+fn condition<'a>(status: &'a ClusterStatus, kind: &str) -> &'a Condition {
+    status.conditions.iter().find(|c| c.type_ == kind).unwrap()
+}
+
 fn condition_of(decision: &Decision, kind: &str) -> (String, String) {
-    let condition = decision.status.conditions.iter().find(|c| c.type_ == kind).unwrap();
+    let condition = condition(&decision.status, kind);
     (condition.status.clone(), condition.reason.clone())
 }
 
@@ -166,10 +178,14 @@ fn apply_change(observed: &mut Observation, change: &StateUpdate, now: Timestamp
 }
 
 #[track_caller]
-fn next_task_step(spec: &ClusterSpec, observed: &Observation) -> TaskStep {
-    let action = next_action(spec, observed);
+fn task_step(action: Action) -> TaskStep {
     let Action::Task { step, .. } = action else { panic!("{action:?}") };
     step
+}
+
+#[track_caller]
+fn next_task_step(spec: &ClusterSpec, observed: &Observation) -> TaskStep {
+    task_step(next_action(spec, observed))
 }
 
 #[track_caller]
@@ -335,8 +351,7 @@ fn invalid_spec_is_rejected_with_a_reason() {
         assert_eq!(condition_of(&decision, "Accepted").0, "True", "{reason}");
         change(&mut spec, &mut observed);
         let decision = assert_waits(&spec, &observed);
-        let rejected = ("False".into(), (*reason).to_owned());
-        assert_eq!(condition_of(&decision, "Accepted"), rejected);
+        assert_condition(&decision, "Accepted", "False", reason);
         assert!(decision.why.contains(message_part), "{}", decision.why);
     }
 }
@@ -876,9 +891,7 @@ fn alarm_for_an_unknown_member_is_not_disarmed() {
 
 #[test]
 fn replacements_are_rate_limited_per_hour() {
-    let (spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 1000);
+    let (spec, mut observed) = with_member_down_for(1000);
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Degraded", "True", "ReplacementRateLimited");
@@ -937,10 +950,9 @@ fn status_reports_a_rollout_deferred_for_other_clusters() {
         observed.persisted.as_mut().unwrap().good_template = good_template;
         observed.must_defer_rollout = true;
         let decision = assert_waits(&spec, &observed);
-        let mut conditions = decision.status.conditions.iter();
-        let updated = conditions.find(|c| c.type_ == conditions::ALL_MEMBERS_UPDATED);
+        let updated = condition(&decision.status, conditions::ALL_MEMBERS_UPDATED);
         let reason = "the upgraded operator is restarting other clusters first";
-        assert!(updated.unwrap().message.ends_with(reason), "{updated:?}");
+        assert!(updated.message.ends_with(reason), "{updated:?}");
         assert_eq!(decision.why, reason);
         observed.must_defer_rollout = false;
         let action = next_action(&spec, &observed);
@@ -966,9 +978,7 @@ fn unschedulable_pod_has_a_longer_rollback_timeout() {
 /// A replacement would fail too, because it would have the same image and be subject to the same ResourceQuota.
 #[test]
 fn member_is_not_replaced_when_its_pod_cannot_start() {
-    let (spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 3600);
+    let (spec, mut observed) = with_member_down_for(3600);
     for reason in ["ErrImagePull", "RegistryUnavailable", "SignatureValidationFailed"] {
         let pod = observed.members[2].pod.as_mut().unwrap();
         pod.waiting_reason = Some(format!("{reason}: metastore:0.1.0"));
@@ -978,8 +988,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     observed.members[2].pod = None;
     observed.members[2].pod_error = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
     let decision = assert_waits(&spec, &observed);
-    let mut conditions = decision.status.conditions.iter();
-    let degraded = conditions.find(|c| c.type_ == conditions::DEGRADED).unwrap();
+    let degraded = condition(&decision.status, conditions::DEGRADED);
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
     // The new spec may be what exceeds the ResourceQuota.
     observed.serialized_template = "new".into();
@@ -993,9 +1002,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
 
 #[test]
 fn briefly_unavailable_member_is_not_replaced() {
-    let (spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 60);
+    let (spec, observed) = with_member_down_for(60);
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Degraded", "True", "MemberDown");
     assert_eq!(condition_of(&decision, "Available").0, "True");
@@ -1004,15 +1011,11 @@ fn briefly_unavailable_member_is_not_replaced() {
 /// Node maintenance takes a day, and the user has either disabled replacement or paused the cluster.
 #[test]
 fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
-    let (mut spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 86_400);
+    let (mut spec, mut observed) = with_member_down_for(86_400);
     assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
     spec.recovery.member_replacement.enabled = false;
     let decision = assert_waits(&spec, &observed);
-    let mut conditions = decision.status.conditions.iter();
-    let degraded = conditions.find(|condition| condition.type_ == "Degraded");
-    let message = &degraded.unwrap().message;
+    let message = &condition(&decision.status, conditions::DEGRADED).message;
     assert!(message.contains("memberReplacement.enabled"), "{message}");
     spec.recovery.member_replacement.enabled = true;
     observed.is_paused_by_annotation = true;
@@ -1060,13 +1063,9 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
 /// A PVC is obsolete if it is being deleted or has the wrong storage class. A PVC's class cannot be changed.
 #[test]
 fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
-    let set_member_to_replace = |name: Option<&str>| {
-        let name = name.map(ToOwned::to_owned);
-        Action::UpdateIdentity(StateUpdate::SetMemberToReplace(name))
-    };
     let (mut spec, mut observed) = healthy_cluster(3);
     observed.members[0].claim.as_mut().unwrap().is_deleting = true;
-    assert_eq!(next_action(&spec, &observed), set_member_to_replace(Some("m1")));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(Some("m1".into())));
 
     let (_, mut observed) = healthy_cluster(3);
     spec.storage.storage_class_name = Some("fast".into());
@@ -1074,9 +1073,9 @@ fn members_with_obsolete_volumes_are_replaced_one_at_a_time() {
         member.claim.as_mut().unwrap().storage_class = Some("slow".into());
     }
     // The leader goes last.
-    assert_eq!(next_action(&spec, &observed), set_member_to_replace(Some("m2")));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(Some("m2".into())));
     observed.persisted.as_mut().unwrap().member_to_replace = Some("gone".into());
-    assert_eq!(next_action(&spec, &observed), set_member_to_replace(None));
+    assert_eq!(next_change(&spec, &observed), StateUpdate::SetMemberToReplace(None));
 }
 
 #[test]
@@ -1176,9 +1175,7 @@ fn move_leader_task_without_a_target_transfers_once() {
 
 #[test]
 fn clock_moving_back_does_not_trigger_a_replacement() {
-    let (spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 0);
+    let (spec, mut observed) = with_member_down_for(0);
     observed.previous_status.members[0].since = Some(Time(now() + Duration::from_secs(100_000)));
     assert_waits(&spec, &observed);
 }
@@ -1383,10 +1380,8 @@ fn cutover_is_idempotent_and_prevents_reverting_the_service() {
 /// Users need this task when automatic replacement is disabled or rate-limited.
 #[test]
 fn task_replaces_an_unhealthy_member() {
-    let (mut spec, mut observed) = healthy_cluster(3);
+    let (mut spec, mut observed) = with_member_down_for(30);
     spec.recovery.member_replacement.enabled = false;
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 30);
     observed.tasks = vec![replacement_task("m3")];
     assert!(is_wait(&decide(&spec, &observed, now())), "the member may just be restarting");
     observed.previous_status.members.clear();
@@ -1624,9 +1619,7 @@ fn learner_is_promoted_at_90_percent_of_the_log() {
 
 #[test]
 fn rate_limited_replacement_does_not_block_volume_expansion() {
-    let (spec, mut observed) = healthy_cluster(3);
-    fail_member(&mut observed, 3);
-    set_unhealthy_for(&mut observed, "m3", 1000);
+    let (spec, mut observed) = with_member_down_for(1000);
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     assert_waits(&spec, &observed);
     observed.desired_storage_bytes = 20 << 30;

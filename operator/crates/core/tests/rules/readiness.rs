@@ -1,6 +1,6 @@
 //! The readiness that Helm and Flux derive from a cluster's status.
 
-use metastore_operator_api::{ClusterStatus, MetaStoreTask, UndoTask};
+use metastore_operator_api::{MetaStoreTask, UndoTask};
 use metastore_operator_core::{
     ReconcileFailure, status_after_action, status_after_failed_observation, task_start_record,
 };
