@@ -12,6 +12,7 @@ use metastore_certificates::{TrustStore, certified_key, client_config};
 use metastore_operator_api::{CutoverTask, MirrorPhase, MirrorStatus, names};
 use metastore_operator_core::{Alarm, AlarmKind, ListedMember, ProbeResponse, StorageState};
 use metastore_proto::error_text::EtcdError::{self, RoleAlreadyExist, UserAlreadyExist};
+use metastore_proto::error_text::NO_PASSWORD_USER;
 use metastore_proto::etcdserverpb::auth_client::AuthClient;
 use metastore_proto::etcdserverpb::cluster_client::ClusterClient;
 use metastore_proto::etcdserverpb::kv_client::KvClient;
@@ -61,7 +62,7 @@ impl CallError {
     /// error has the code `Unknown`.
     pub(crate) fn is_password_rejected(&self) -> bool {
         self.is(EtcdError::AuthFailed)
-            || matches!(self, Self::UnknownOutcome(text) if text.contains("no password user"))
+            || matches!(self, Self::UnknownOutcome(text) if text.contains(NO_PASSWORD_USER))
     }
 }
 

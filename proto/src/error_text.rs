@@ -8,6 +8,10 @@
 pub const NO_MIRROR_SOURCE: &str =
     "there is no cluster to mirror: this member was started without --mirror-endpoints";
 
+/// etcd's error for a login as a user who has no password. It is not an [`EtcdError`], and has the code `Unknown`.
+pub const NO_PASSWORD_USER: &str =
+    "auth: authentication failed, password was given for no password user";
+
 /// A gRPC status code, with gRPC's numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[repr(i32)]

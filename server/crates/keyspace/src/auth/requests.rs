@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use metastore_auth::{AuthState, Identity, ROOT, password};
 use metastore_proto::authpb::UserAddOptions;
-use metastore_proto::error_text::EtcdError;
+use metastore_proto::error_text::{EtcdError, NO_PASSWORD_USER};
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{AuthenticateCommand, UserAddCommand, UserChangePasswordCommand};
 use metastore_proto::{LogIndex, RequestError};
@@ -19,9 +19,7 @@ use crate::{CommandOutput, Keyspace};
 
 const TOKEN_PREFIX_LENGTH: usize = 16;
 
-/// etcd errors that have no gRPC code of their own.
-const NO_PASSWORD_USER: &str =
-    "auth: authentication failed, password was given for no password user";
+/// An etcd error that has no gRPC code of its own.
 const VERIFY_ONLY: &str = "auth: token signing attempted with verify-only key";
 
 impl AuthManager {
