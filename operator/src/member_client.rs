@@ -483,7 +483,8 @@ fn ignore_already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallEr
     }
 }
 
-fn mirror_phase(stage: &str) -> Option<MirrorPhase> {
+/// Converts a member's mirror stage to the phase shown in the cluster's status.
+pub fn mirror_phase(stage: &str) -> Option<MirrorPhase> {
     match stage {
         mirror_stage::MIRRORING => Some(MirrorPhase::Mirroring),
         mirror_stage::CUTTING_OVER => Some(MirrorPhase::CuttingOver),
@@ -510,16 +511,5 @@ async fn with_timeout<T>(
     match tokio::time::timeout(timeout, call).await {
         Ok(response) => Ok(response?.into_inner()),
         Err(_) => Err(CallError::UnknownOutcome(format!("no response within {timeout:?}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rollback_has_a_mirror_phase() {
-        assert_eq!(mirror_phase(mirror_stage::ROLLING_BACK), Some(MirrorPhase::RollingBack));
-        assert_eq!(mirror_phase(""), None);
     }
 }

@@ -5,15 +5,23 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
     Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, listen,
-    missing_field, read_state, state_data, summarize_backups,
+    mirror_phase, missing_field, read_state, state_data, summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
-    BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, names,
+    BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, MirrorPhase,
+    RestoreSource, names,
 };
 use metastore_operator_core::{BadTemplate, PersistedState, RestoreRecord};
 use metastore_operator_resources::Capabilities;
+use metastore_proto::mirror_stage;
 use serde_json::json;
+
+#[test]
+fn rollback_has_a_mirror_phase() {
+    assert_eq!(mirror_phase(mirror_stage::ROLLING_BACK), Some(MirrorPhase::RollingBack));
+    assert_eq!(mirror_phase(""), None);
+}
 
 #[test]
 fn persisted_state_round_trips_through_its_config_map() {
