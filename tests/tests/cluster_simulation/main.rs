@@ -910,7 +910,7 @@ impl Simulation {
             }
         }
         let summary = format!(
-            "{} operations, {} changes, {} events in {} watches, {} faults, {} membership changes, \
+            "{} operations, {} changes, {} events in {} watches, {} fault and recovery events, {} membership changes, \
              {} leases expired, {} snapshots installed and {} of them forwarded, {} upgrades, {} revocations",
             operations.len(),
             events.len(),
