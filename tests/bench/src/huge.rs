@@ -9,7 +9,7 @@ use rustix::process::Signal;
 
 use crate::client::{Endpoint, frame};
 use crate::load::{KeySpace, LoadOptions, LoadReport, ObjectEncoding, Operation, pod, run_for};
-use crate::rows::{MaintenanceRows, Measurement, Plan, fill, measure_under_load, mebibytes};
+use crate::rows::{MaintenanceResultNames, Measurement, Plan, fill, measure_under_load, mebibytes};
 use crate::servers::{Cluster, ServerError};
 
 /// The memory limit per member.
@@ -19,7 +19,7 @@ const LARGE_BYTES: u64 = 30_000_000_000;
 /// The size of the baseline store.
 const SMALL_BYTES: u64 = 1_000_000_000;
 
-/// The workloads whose rates are compared, with their numbers of clients.
+/// The workloads whose rates are compared: result name, operation and number of clients.
 const LOADS: &[(&str, Operation, usize)] = &[
     ("huge-put", Operation::Put, 64),
     ("huge-get", Operation::Get, 64),
@@ -27,7 +27,7 @@ const LOADS: &[(&str, Operation, usize)] = &[
     ("huge-watch", Operation::Watch, 64),
 ];
 
-const JOIN: MaintenanceRows = MaintenanceRows {
+const JOIN: MaintenanceResultNames = MaintenanceResultNames {
     seconds: "huge-join",
     before: "huge-join-before",
     during: "huge-join-during",
@@ -54,11 +54,11 @@ pub async fn measure(
     load_pods(&mut options, LARGE_BYTES).await?;
     emit("huge-load", seconds(started.elapsed()));
     emit("huge-disk", mebibytes(cluster.disk_bytes()));
-    for ((row, ..), (large, small)) in
+    for ((name, ..), (large, small)) in
         LOADS.iter().zip(measure_rates(plan, &options).await?.iter().zip(&small))
     {
-        eprintln!("  {row}: {:.0}/s at 1 GB, {:.0}/s at 30 GB", small.rate, large.rate);
-        emit(row, Measurement::Number(large.rate / small.rate, "×"));
+        eprintln!("  {name}: {:.0}/s at 1 GB, {:.0}/s at 30 GB", small.rate, large.rate);
+        emit(name, Measurement::Number(large.rate / small.rate, "×"));
     }
 
     cluster.stop(Signal::KILL).await?;

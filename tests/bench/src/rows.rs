@@ -531,9 +531,9 @@ async fn measure_objects(
     Ok(())
 }
 
-/// The names of the rows that [`measure_under_load`] emits: the operation's duration, the p99 put latency before and
+/// The names of the results that [`measure_under_load`] emits: the operation's duration, the p99 put latency before and
 /// during the operation, the slowest put, and the ratio of the two p99 values (`p99_ratio`).
-pub(crate) struct MaintenanceRows {
+pub(crate) struct MaintenanceResultNames {
     pub(crate) seconds: &'static str,
     pub(crate) before: &'static str,
     pub(crate) during: &'static str,
@@ -541,7 +541,7 @@ pub(crate) struct MaintenanceRows {
     pub(crate) p99_ratio: &'static str,
 }
 
-const COMPACTION: MaintenanceRows = MaintenanceRows {
+const COMPACTION: MaintenanceResultNames = MaintenanceResultNames {
     seconds: "compaction-seconds",
     before: "compaction-before",
     during: "compaction-during",
@@ -549,7 +549,7 @@ const COMPACTION: MaintenanceRows = MaintenanceRows {
     p99_ratio: "compaction-growth",
 };
 
-const DEFRAGMENT: MaintenanceRows = MaintenanceRows {
+const DEFRAGMENT: MaintenanceResultNames = MaintenanceResultNames {
     seconds: "defragment-seconds",
     before: "defragment-before",
     during: "defragment-during",
@@ -561,7 +561,7 @@ const DEFRAGMENT: MaintenanceRows = MaintenanceRows {
 pub(crate) async fn measure_under_load(
     plan: &Plan,
     options: &LoadOptions,
-    rows: &MaintenanceRows,
+    names: &MaintenanceResultNames,
     emit: &mut impl FnMut(&'static str, Measurement),
     call: impl Future<Output = Result<(), ServerError>>,
 ) -> Result<(), ServerError> {
@@ -585,12 +585,12 @@ pub(crate) async fn measure_under_load(
 
     warn_on_errors(&before);
     warn_on_errors(&during);
-    emit(rows.seconds, Measurement::Number(seconds, "s"));
-    emit(rows.before, milliseconds(Duration::from_micros(before.p99_us)));
-    emit(rows.during, milliseconds(Duration::from_micros(during.p99_us)));
-    emit(rows.max, milliseconds(Duration::from_micros(during.max_us)));
+    emit(names.seconds, Measurement::Number(seconds, "s"));
+    emit(names.before, milliseconds(Duration::from_micros(before.p99_us)));
+    emit(names.during, milliseconds(Duration::from_micros(during.p99_us)));
+    emit(names.max, milliseconds(Duration::from_micros(during.max_us)));
     let p99_ratio = during.p99_us as f64 / before.p99_us.max(1) as f64;
-    emit(rows.p99_ratio, Measurement::Number(p99_ratio, "×"));
+    emit(names.p99_ratio, Measurement::Number(p99_ratio, "×"));
     Ok(())
 }
 
