@@ -71,15 +71,6 @@ pub enum Operation {
     Mixed,
 }
 
-/// The order in which keys are chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum KeyOrder {
-    /// Uniformly random.
-    Random,
-    /// Sequential across all clients, wrapping around.
-    Sequential,
-}
-
 /// The options of a run.
 #[derive(Clone, Debug, Parser)]
 pub struct LoadOptions {
@@ -100,9 +91,6 @@ pub struct LoadOptions {
     /// The keys. Operations other than puts expect them to exist.
     #[command(flatten)]
     pub keys: KeySpace,
-    /// How keys are chosen.
-    #[arg(long, default_value = "random")]
-    pub key_order: KeyOrder,
     /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,

@@ -16,7 +16,7 @@ use super::body::{Template, random_value};
 use super::object;
 use super::recorder::{Recorder, RunState};
 use super::wire::{self, header_revision};
-use super::{KeyOrder, LoadOptions, Operation};
+use super::{LoadOptions, Operation};
 use crate::client::{CallError, Connection, frame};
 
 /// The number of keys that each [`Operation::TxnCas`] client cycles through. Clients do not share keys.
@@ -283,12 +283,7 @@ impl Worker {
     }
 
     fn choose_key(&mut self) -> u64 {
-        match self.options.key_order {
-            KeyOrder::Random => self.random.random_range(0..self.options.keys.count),
-            KeyOrder::Sequential => {
-                self.run_state.next_key.fetch_add(1, Relaxed) % self.options.keys.count
-            }
-        }
+        self.random.random_range(0..self.options.keys.count)
     }
 
     /// Checks that a response is large enough to hold the expected number of values.
