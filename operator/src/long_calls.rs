@@ -32,11 +32,7 @@ impl LongCalls {
             polled_at.elapsed() < RESULT_TTL || call.try_join_next().is_none()
         });
         let in_flight = self.0.lock().remove(&name).map(|(call, _)| call);
-        let mut in_flight = in_flight.unwrap_or_else(|| {
-            let mut new = JoinSet::new();
-            new.spawn(call);
-            new
-        });
+        let mut in_flight = in_flight.unwrap_or_else(|| JoinSet::from_iter([call]));
         match tokio::time::timeout(POLL_TIMEOUT, in_flight.join_next()).await {
             Ok(result) => result.map(|result| result.unwrap_or_else(|error| Err(error.into()))),
             Err(_) => {

@@ -6,8 +6,7 @@ use metastore_operator_api::conditions::{CLUSTER_CONDITIONS, reasons};
 use metastore_operator_api::{ClusterStatus, names};
 use parking_lot::Mutex;
 use prometheus::{
-    Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
-    TextEncoder,
+    HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
 /// The operator is considered stuck if every reconciliation fails for this long.
@@ -164,11 +163,8 @@ impl Telemetry {
 
     /// Renders the metrics in the Prometheus text format.
     pub fn text(&self) -> String {
-        let mut buffer = Vec::new();
-        match TextEncoder::new().encode(&self.registry.gather(), &mut buffer) {
-            Ok(()) => String::from_utf8_lossy(&buffer).into_owned(),
-            Err(error) => format!("# {error}\n"),
-        }
+        let text = TextEncoder::new().encode_to_string(&self.registry.gather());
+        text.unwrap_or_else(|error| format!("# {error}\n"))
     }
 }
 

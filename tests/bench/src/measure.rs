@@ -116,11 +116,7 @@ fn disk_bytes_of_new_inodes(path: &Path, seen_inodes: &mut HashSet<u64>) -> u64 
 }
 
 fn own_cpu() -> Duration {
-    let time = clock_gettime(ClockId::ProcessCPUTime);
-    Duration::new(
-        u64::try_from(time.tv_sec).unwrap_or_default(),
-        u32::try_from(time.tv_nsec).unwrap_or_default(),
-    )
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
 fn ticks_to_duration(count: u64) -> Duration {

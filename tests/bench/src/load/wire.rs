@@ -1,5 +1,7 @@
 //! Zero-copy access to the few protobuf fields that the load generator needs.
 
+use prost::encoding::decode_varint;
+
 /// The value of one field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Value<'message> {
@@ -13,12 +15,12 @@ pub enum Value<'message> {
 pub fn fields(message: &[u8]) -> impl Iterator<Item = (u64, Value<'_>)> {
     let mut rest = message;
     std::iter::from_fn(move || {
-        let tag = read_varint(&mut rest)?;
+        let tag = decode_varint(&mut rest).ok()?;
         let wire_type = tag & 7;
         let value = match wire_type {
-            0 => Value::Varint(read_varint(&mut rest)?),
+            0 => Value::Varint(decode_varint(&mut rest).ok()?),
             2 => {
-                let length = usize::try_from(read_varint(&mut rest)?).ok()?;
+                let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
                 let (bytes, after) = rest.split_at_checked(length)?;
                 rest = after;
                 Value::Bytes(bytes)
@@ -52,19 +54,6 @@ pub fn bytes_field(message: &[u8], field_number: u64) -> &[u8] {
 /// The revision in the header of a response; every response has its header in field 1.
 pub fn header_revision(response: &[u8]) -> i64 {
     varint_field(bytes_field(response, 1), 3).cast_signed()
-}
-
-fn read_varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, after) = rest.split_first()?;
-        *rest = after;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
 }
 
 #[cfg(test)]
