@@ -196,28 +196,24 @@ pub async fn run_until(
     let before = Sample::take(&options.server_pids);
     run_state.start_measuring();
     let mut total = Recorder::new(&run_state);
-    let all_done = async {
-        while let Some(recorder) = tasks.join_next().await {
-            total.merge(recorder.expect("a client does not panic"));
-        }
-    };
     tokio::select! {
         () = end => {}
-        () = all_done => {}
+        () = join_clients(&mut tasks, &mut total) => {}
     }
     let usage = Sample::take(&options.server_pids).since(&before);
     run_state.stop();
-    let stragglers = async {
-        while let Some(recorder) = tasks.join_next().await {
-            total.merge(recorder.expect("a client does not panic"));
-        }
-    };
-    if timeout(GRACE_PERIOD, stragglers).await.is_err() {
+    if timeout(GRACE_PERIOD, join_clients(&mut tasks, &mut total)).await.is_err() {
         total.record_failure(&CallError::Unexpected(format!(
             "calls still in flight after {GRACE_PERIOD:?}"
         )));
     }
     Ok(report(options, &total, &usage))
+}
+
+async fn join_clients(tasks: &mut JoinSet<Recorder>, total: &mut Recorder) {
+    while let Some(recorder) = tasks.join_next().await {
+        total.merge(recorder.expect("a client does not panic"));
+    }
 }
 
 /// Opens a run's connections, round-robin across its endpoints.

@@ -92,12 +92,12 @@ impl Worker {
             Operation::TxnMixed => self.mixed_txn().await,
             Operation::RangeStream => self.stream_all().await,
             Operation::List => self.list().await,
-            Operation::Page => self.read_page(0).await,
+            Operation::Page => self.read_page(0, 0).await.map(|_| 1),
             Operation::PageRandom => {
                 let key_count = self.options.keys.count;
                 let first =
                     self.random.random_range(0..key_count - self.options.page.min(key_count - 1));
-                self.read_page(first).await
+                self.read_page(first, 0).await.map(|_| 1)
             }
             Operation::Count => self.count().await,
             Operation::Mixed if self.random.random_bool(MIXED_READ_SHARE) => self.get().await,
@@ -229,12 +229,7 @@ impl Worker {
 
     async fn list(&mut self) -> Result<u64, CallError> {
         let (first, revision) = self.list_cursor;
-        let request = self.page_request(first, revision);
-        let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.check_response_size(
-            self.options.page.min(self.options.keys.count - first),
-            response.len(),
-        )?;
+        let response = self.read_page(first, revision).await?;
         let next = first + self.options.page;
         self.list_cursor = match revision {
             _ if next >= self.options.keys.count => (0, 0),
@@ -244,14 +239,18 @@ impl Worker {
         Ok(1)
     }
 
-    async fn read_page(&mut self, first: u64) -> Result<u64, CallError> {
-        let request = self.page_request(first, 0);
+    async fn read_page(&mut self, first: u64, revision: i64) -> Result<Bytes, CallError> {
+        let request = RangeRequest {
+            key: self.options.keys.key(first).into(),
+            range_end: self.options.keys.end().into(),
+            limit: self.options.page.cast_signed(),
+            revision,
+            ..Default::default()
+        };
         let response = self.connection.call(&self.range, frame(&request)).await?;
-        self.check_response_size(
-            self.options.page.min(self.options.keys.count - first),
-            response.len(),
-        )?;
-        Ok(1)
+        let values = self.options.page.min(self.options.keys.count - first);
+        self.check_response_size(values, response.len())?;
+        Ok(response)
     }
 
     async fn count(&mut self) -> Result<u64, CallError> {
@@ -270,16 +269,6 @@ impl Worker {
             )));
         }
         Ok(1)
-    }
-
-    fn page_request(&self, first: u64, revision: i64) -> RangeRequest {
-        RangeRequest {
-            key: self.options.keys.key(first).into(),
-            range_end: self.options.keys.end().into(),
-            limit: self.options.page.cast_signed(),
-            revision,
-            ..Default::default()
-        }
     }
 
     fn choose_key(&mut self) -> u64 {
