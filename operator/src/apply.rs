@@ -5,11 +5,11 @@ mod tasks;
 
 use anyhow::{anyhow, bail};
 use jiff::Timestamp;
-use k8s_openapi::ByteString;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Secret};
-use kube::ResourceExt;
+use k8s_openapi::{ByteString, NamespaceResourceScope};
 use kube::api::{Api, DeleteParams, ListParams, ObjectMeta, PostParams};
+use kube::{Resource, ResourceExt};
 use metastore_operator_api::{JobPhase, MetaStoreCluster, names};
 use metastore_operator_core::{
     Action, LoginState, MemberObservation, PersistedState, StateUpdate, change_state,
@@ -110,12 +110,8 @@ impl Applier<'_> {
         self.context.long_calls.poll(name, call).await
     }
 
-    fn api<K>(&self) -> Api<K>
-    where
-        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>,
-        <K as kube::Resource>::DynamicType: Default,
-    {
-        Api::namespaced(self.context.client.clone(), self.cluster.namespace)
+    fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {
+        self.context.api(self.cluster.namespace)
     }
 
     fn persisted(&self) -> anyhow::Result<&PersistedState> {
@@ -182,7 +178,12 @@ impl Applier<'_> {
     /// concurrency control.
     async fn update_state(&self, change: &StateUpdate) -> anyhow::Result<()> {
         let observed = &self.observed.observation;
-        self.write_state(|persisted| change_state(persisted, change, observed, self.now)).await?;
+        let api = self.api::<ConfigMap>();
+        let name = names::identity(self.cluster.name);
+        let mut map = api.get(&name).await?;
+        let changed = change_state(persisted_state::read(&map)?, change, observed, self.now);
+        map.data = Some(persisted_state::data(&changed));
+        api.replace(&name, &PostParams::default(), &map).await?;
         // The Job that test-restored the backup may still count toward the ResourceQuota. Clean it up, so that the
         // restored cluster's first member can start.
         if let StateUpdate::RestoreStarted(record) = change
@@ -193,23 +194,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    async fn write_state(
-        &self,
-        change: impl FnOnce(PersistedState) -> PersistedState,
-    ) -> anyhow::Result<()> {
-        let api = self.api::<ConfigMap>();
-        let name = names::identity(self.cluster.name);
-        let mut map = api.get(&name).await?;
-        map.data = Some(persisted_state::data(&change(persisted_state::read(&map)?)));
-        api.replace(&name, &PostParams::default(), &map).await?;
-        Ok(())
-    }
-
     async fn sign_certificates(&self) -> anyhow::Result<()> {
         let due = &self.observed.observation.certificates.due;
-        if due.is_empty() {
-            return Ok(());
-        }
         certificates::write(&self.context.client, self.cluster, due, self.now).await
     }
 

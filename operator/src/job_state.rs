@@ -30,20 +30,8 @@ pub async fn job_state(
     .await
 }
 
-/// Like [`job_state`], but for an undo Job.
-pub(crate) async fn undo_job_state(
-    client: &Client,
-    namespace: &str,
-    name: &str,
-    owner_uid: &str,
-) -> kube::Result<JobState> {
-    read_job_state(client, namespace, name, owner_uid, |text| {
-        serde_json::from_str(text).map(JobReport::Undo)
-    })
-    .await
-}
-
-async fn read_job_state(
+/// Like [`job_state`], but parses the termination message with `read_report`.
+pub(crate) async fn read_job_state(
     client: &Client,
     namespace: &str,
     name: &str,

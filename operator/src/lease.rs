@@ -27,13 +27,8 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Leader election is disabled, so this replica always leads.
-    pub(crate) fn without_election() -> Self {
-        Self { renewed_at: Arc::default(), is_election_enabled: false }
-    }
-
-    pub(crate) fn with_election() -> Self {
-        Self { renewed_at: Arc::default(), is_election_enabled: true }
+    pub(crate) fn new(is_election_enabled: bool) -> Self {
+        Self { renewed_at: Arc::default(), is_election_enabled }
     }
 
     /// Whether this replica is the leader and has renewed the Lease within `RENEW_DEADLINE`. Always true if leader

@@ -123,11 +123,7 @@ pub async fn make_context(
     client: Client,
     client_port: u16,
 ) -> anyhow::Result<Context> {
-    let leadership = if settings.lease_namespace.is_empty() {
-        Leadership::without_election()
-    } else {
-        Leadership::with_election()
-    };
+    let leadership = Leadership::new(!settings.lease_namespace.is_empty());
     let reporter = Reporter {
         controller: names::FIELD_MANAGER.to_owned(),
         instance: Some(replica_name(settings)),

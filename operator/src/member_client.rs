@@ -253,7 +253,7 @@ impl MemberClient {
         }))
     }
 
-    /// Completes a live migration: this cluster stops mirroring the source etcd and takes over from it. Returns how
+    /// Completes a live migration: this cluster stops mirroring the source etcd and becomes authoritative. Returns how
     /// long client writes were paused.
     pub(crate) async fn cut_over(&self, task: &CutoverTask) -> Result<Duration, CallError> {
         let max_pause = task.max_pause.or(Duration::from_secs(2));
@@ -475,6 +475,7 @@ impl MemberClient {
     }
 }
 
+/// Treats "already exists" as success. Returns whether the user or role already existed.
 fn ignore_already_exists<T>(result: Result<T, CallError>) -> Result<bool, CallError> {
     match result {
         Ok(_) => Ok(false),

@@ -99,10 +99,8 @@ pub async fn reconcile_once(
         assignment.as_ref().and_then(|assignment| assignment.duplicate_operator(now));
     observed.observation.duplicate_operator = duplicate_operator.map(ToOwned::to_owned);
     observed.observation.backed_off = context.backoff.lock().next_pass(&key);
-    let may_roll = {
-        let mut rollouts = context.rollouts.lock();
-        rollouts.may_roll(&key, &effective.spec, &observed.observation, now)
-    };
+    let may_roll =
+        context.rollouts.lock().may_roll(&key, &effective.spec, &observed.observation, now);
     observed.observation.must_defer_rollout = !may_roll;
     let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
     let decision = decide(&effective.spec, &observed.observation, now);
@@ -118,10 +116,8 @@ pub async fn reconcile_once(
         );
         return Ok(Requeue::requeue(STANDBY_INTERVAL));
     }
-    let is_within_rollout_limit = {
-        let mut rollouts = context.rollouts.lock();
-        rollouts.admit(&key, &observed.observation, &decision.action)
-    };
+    let is_within_rollout_limit =
+        context.rollouts.lock().admit(&key, &observed.observation, &decision.action);
     if !is_within_rollout_limit {
         // Another cluster has just started a rolling update, so `--max-concurrent-rollouts` is reached. The next
         // reconciliation reports the delay in this cluster's status.

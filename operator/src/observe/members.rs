@@ -80,9 +80,9 @@ pub(crate) fn has_config_drift(
     };
     // The config of a joining member is checked separately. A member with an outdated Pod template gets its new config
     // when the rolling update restarts it.
-    member.phase == MemberPhase::Running && member.template_hash == desired_template_hash && {
-        config_file(cluster, &member.name, &MemberStart::Run) != *current
-    }
+    member.phase == MemberPhase::Running
+        && member.template_hash == desired_template_hash
+        && config_file(cluster, &member.name, &MemberStart::Run) != *current
 }
 
 /// When the operator last wrote the StatefulSet with server-side apply. The operator updates annotations with merge

@@ -11,7 +11,7 @@ use metastore_operator_resources::{Cluster, claim};
 
 use super::backups::resolve_source;
 use crate::context::Context;
-use crate::job_state::{job_state, undo_job_state};
+use crate::job_state::{job_state, read_job_state};
 use crate::kubernetes::{dry_run_error, list_if_crd_exists, uid_of};
 
 pub(crate) async fn observe(
@@ -37,12 +37,10 @@ pub(crate) async fn observe(
         let uid = uid_of(&task);
         let job = match task.spec.undo {
             Some(_) => {
-                undo_job_state(
-                    &context.client,
-                    cluster.namespace,
-                    &undo_job_name(cluster.name, &uid),
-                    &uid,
-                )
+                let name = undo_job_name(cluster.name, &uid);
+                read_job_state(&context.client, cluster.namespace, &name, &uid, |text| {
+                    serde_json::from_str(text).map(JobReport::Undo)
+                })
                 .await?
             }
             None => JobState::Missing,
