@@ -248,6 +248,16 @@ fn add_task(world: &mut World, name: &str, mut spec: Value) {
     world.objects.insert(format!("metastoretasks/{name}"), task);
 }
 
+/// A MetaStoreBackup of `cluster`, without a status.
+fn backup_object(name: &str, cluster: &str) -> Value {
+    json!({
+        "apiVersion": "metastore.io/v1alpha1",
+        "kind": "MetaStoreBackup",
+        "metadata": {"name": name, "namespace": "n", "uid": name},
+        "spec": {"clusterRef": {"name": cluster}, "store": {"pvc": {"claimName": "backups"}}},
+    })
+}
+
 /// JSON merge patch (RFC 7396).
 fn merge(target: &mut Value, change: Value) {
     let Value::Object(change) = change else {

@@ -179,13 +179,9 @@ async fn recreated_backup_keeps_its_artifact_only_if_namespace_and_name_match() 
         ("other/c/7777/b-1.db", "Rejected"),
         ("n/c/7777/b-old-1.db", "Running"),
     ] {
-        let backup = json!({
-            "apiVersion": "metastore.io/v1alpha1",
-            "kind": "MetaStoreBackup",
-            "metadata": {"name": "b", "namespace": "n", "uid": "1"},
-            "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "backups"}}},
-            "status": {"phase": "Succeeded", "artifact": artifact, "clusterID": "7777"},
-        });
+        let mut backup = backup_object("b", "c");
+        backup["metadata"]["uid"] = json!("1");
+        backup["status"] = json!({"phase": "Succeeded", "artifact": artifact, "clusterID": "7777"});
         harness.insert("metastorebackups/b", backup.clone());
         reconcile_backup_once(&serde_json::from_value(backup).unwrap(), &harness.context)
             .await

@@ -107,8 +107,7 @@ async fn restore_under_another_name_warns_about_provided_certificates() {
             &format!("configmaps/{name}"),
             json!({"metadata": {"name": name}, "data": data}),
         );
-        let spec = json!({"clusterRef": {"name": "old"}, "store": {"pvc": {"claimName": "b"}}});
-        harness.insert("metastorebackups/b", json!({"metadata": {"name": "b"}, "spec": spec}));
+        harness.insert("metastorebackups/b", backup_object("b", "old"));
         let output = run_plugin(&harness, &["restore", "b", "--to", to], "").await;
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{stderr}");

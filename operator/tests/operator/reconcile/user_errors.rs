@@ -476,12 +476,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
         status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
     })
     .await;
-    let backup = json!({
-        "apiVersion": "metastore.io/v1alpha1",
-        "kind": "MetaStoreBackup",
-        "metadata": {"name": "b", "namespace": "n", "uid": "b"},
-        "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "backups"}}},
-    });
+    let backup = backup_object("b", "c");
     harness.insert("metastorebackups/b", backup.clone());
     let backup = serde_json::from_value(backup).unwrap();
     harness.server.faults.lock().always_reject = Some(("PATCH", "/jobs/", 403));
@@ -544,22 +539,15 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             "store": {"pvc": {"claimName": "backups"}},
         },
     });
-    let backup = |name: &str, finished_at: &str| {
+    for (name, finished_at) in [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")] {
         let complete = json!({
             "type": "Complete", "status": "True", "reason": "AsExpected", "message": "",
             "lastTransitionTime": finished_at,
         });
-        json!({
-            "apiVersion": "metastore.io/v1alpha1",
-            "kind": "MetaStoreBackup",
-            "metadata": {"name": name, "namespace": "n", "uid": name},
-            "spec": {"clusterRef": {"name": "lost"}, "store": {"pvc": {"claimName": "backups"}}},
-            "status": {"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]},
-        })
-    };
-    for (name, finished_at) in [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")] {
-        let path = format!("metastorebackups/{name}");
-        harness.insert(&path, backup(name, finished_at));
+        let mut backup = backup_object(name, "lost");
+        backup["status"] =
+            json!({"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]});
+        harness.insert(&format!("metastorebackups/{name}"), backup);
     }
     harness.spec()["bootstrap"] = json!({"restore": {"backupRef": {"name": "old"}}});
     let schedule = serde_json::from_value(schedule).unwrap();
