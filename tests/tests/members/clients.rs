@@ -12,10 +12,9 @@ use std::time::{Duration, Instant};
 
 use metastore_tests::binaries::{client_runner, server_under_test, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::task::block_in_place;
 
-use crate::support::{KillOnDrop, member_id};
+use crate::support::{RunningCommand, member_id};
 
 /// Timeout for one etcdctl command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -382,41 +381,8 @@ fn normalize_status(text: &str) -> String {
         .collect()
 }
 
-/// A running etcdctl whose output lines are collected.
-struct RunningCommand {
-    child: KillOnDrop,
-    lines: std::sync::mpsc::Receiver<String>,
-}
-
-impl RunningCommand {
-    fn start(endpoints: &str, arguments: &[&str]) -> Self {
-        let mut child = etcdctl(endpoints, arguments)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .unwrap();
-        let out = child.stdout.take().unwrap();
-        let (sender, lines) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(out).lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { child: KillOnDrop(child), lines }
-    }
-
-    fn interrupt(&self) {
-        kill_process(Pid::from_child(&self.child.0), Signal::INT).unwrap();
-    }
-
-    fn next_line(&self) -> String {
-        self.lines
-            .recv_timeout(scaled_timeout(COMMAND_TIMEOUT))
-            .expect("etcdctl prints another line")
-    }
+fn spawn_etcdctl(endpoints: &str, arguments: &[&str]) -> RunningCommand {
+    RunningCommand::start(etcdctl(endpoints, arguments).stdin(Stdio::null()).stderr(Stdio::null()))
 }
 
 fn run_etcdctl(endpoints: &str, arguments: &[&str]) -> String {
@@ -437,8 +403,7 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     client.put("w/a", "1").await.unwrap();
     let endpoint = member.endpoint();
 
-    let watch =
-        RunningCommand::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
+    let watch = spawn_etcdctl(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
     assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
     client.put("w/a", "2").await.unwrap();
     let lines: Vec<_> = (0..5).map(|_| watch.next_line()).collect();
@@ -449,13 +414,13 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
     assert_eq!(lines, ["DELETE", "w/a", "2", "w/a", ""]);
     drop(watch);
 
-    let first = RunningCommand::start(&endpoint, &["elect", "vote", "first"]);
+    let first = spawn_etcdctl(&endpoint, &["elect", "vote", "first"]);
     assert!(first.next_line().starts_with("vote/"));
     assert_eq!(first.next_line(), "first");
-    let observer = RunningCommand::start(&endpoint, &["elect", "--listen", "vote"]);
+    let observer = spawn_etcdctl(&endpoint, &["elect", "--listen", "vote"]);
     assert!(observer.next_line().starts_with("vote/"));
     assert_eq!(observer.next_line(), "first");
-    let second = RunningCommand::start(&endpoint, &["elect", "vote", "second"]);
+    let second = spawn_etcdctl(&endpoint, &["elect", "vote", "second"]);
     eventually("two candidates are campaigning", COMMAND_TIMEOUT, || async {
         let request = metastore_proto::etcdserverpb::RangeRequest {
             key: "vote/".into(),
@@ -477,15 +442,15 @@ async fn etcdctl_watch_elect_keep_alive_and_lock_work() {
 
     let output = run_etcdctl(&endpoint, &["lease", "grant", "3"]);
     let lease = output.split_whitespace().nth(1).unwrap().to_owned();
-    let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
+    let keep_alive = spawn_etcdctl(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
         assert!(keep_alive.next_line().contains("keepalived with TTL(3)"));
     }
     drop(keep_alive);
 
-    let holder = RunningCommand::start(&endpoint, &["lock", "mutex"]);
+    let holder = spawn_etcdctl(&endpoint, &["lock", "mutex"]);
     assert!(holder.next_line().starts_with("mutex/"));
-    let waiter = RunningCommand::start(&endpoint, &["lock", "mutex"]);
+    let waiter = spawn_etcdctl(&endpoint, &["lock", "mutex"]);
     assert!(
         waiter.lines.recv_timeout(Duration::from_millis(300)).is_err(),
         "two clients hold the lock"
@@ -502,10 +467,8 @@ async fn etcdctl_mirrors_into_another_store() {
     for number in 0..50 {
         source.client().put(format!("m/{number:02}"), number.to_string()).await.unwrap();
     }
-    let _mirror = RunningCommand::start(
-        &source.endpoint(),
-        &["make-mirror", "--prefix", "m/", &target.address()],
-    );
+    let _mirror =
+        spawn_etcdctl(&source.endpoint(), &["make-mirror", "--prefix", "m/", &target.address()]);
     let wait_for_value = |key: &'static str, expected: Option<&'static str>| {
         let client = target.client();
         eventually("the mirror catches up", COMMAND_TIMEOUT, move || {

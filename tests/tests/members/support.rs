@@ -3,13 +3,17 @@
 #![allow(clippy::unwrap_used)]
 
 use std::fmt::Display;
-use std::process::Child;
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryFutureExt, stream};
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::{Client, Member, MemberBuilder, eventually};
+use metastore_tests::{Client, Member, MemberBuilder, eventually, scaled_timeout};
+use rustix::process::{Pid, Signal, kill_process};
 
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct KillOnDrop(pub Child);
@@ -18,6 +22,45 @@ impl Drop for KillOnDrop {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
+    }
+}
+
+/// A background command whose stdout is read line by line.
+pub struct RunningCommand {
+    pub child: KillOnDrop,
+    pub lines: mpsc::Receiver<String>,
+}
+
+impl RunningCommand {
+    pub fn start(command: &mut Command) -> Self {
+        let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+        let stdout = BufReader::new(child.0.stdout.take().unwrap());
+        let (sender, lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            stdout.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Self { child, lines }
+    }
+
+    #[track_caller]
+    pub fn next_line(&self) -> String {
+        self.lines.recv_timeout(scaled_timeout(COMMAND_TIMEOUT)).expect("another line of output")
+    }
+
+    pub fn interrupt(&self) {
+        kill_process(Pid::from_child(&self.child.0), Signal::INT).unwrap();
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.child.0.try_wait().unwrap().is_none()
+    }
+
+    pub async fn exit_code(&mut self) -> Option<i32> {
+        eventually("the command exits", COMMAND_TIMEOUT, || {
+            let status = self.child.0.try_wait().unwrap();
+            std::future::ready(status.map(|status| status.code()).ok_or("still running".to_owned()))
+        })
+        .await
     }
 }
 

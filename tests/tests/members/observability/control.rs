@@ -14,6 +14,8 @@ use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Member, eventually, scaled_timeout};
 use prost::Message;
 
+use crate::support::RunningCommand;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Plausible remaining TTLs of a 1000-second lease. They are masked in the output.
 const REMAINING_TTL: std::ops::Range<u64> = 700..1000;
@@ -656,51 +658,10 @@ async fn protobuf_watch_output_matches_etcdctl() {
     assert_eq!(hex(&got), hex(&expected));
 }
 
-/// A running metastorectl whose output lines are collected.
-struct RunningCommand {
-    child: std::process::Child,
-    lines: std::sync::mpsc::Receiver<String>,
-}
-
-impl RunningCommand {
-    fn start(endpoint: &str, arguments: &[&str]) -> Self {
-        use std::io::BufRead;
-        let mut child = Command::new(metastorectl())
-            .env("ETCDCTL_ENDPOINTS", endpoint)
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
-            .spawn()
-            .unwrap();
-        let out = child.stdout.take().unwrap();
-        let (sender, lines) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            for line in std::io::BufReader::new(out).lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { child, lines }
-    }
-
-    fn next_line(&self) -> String {
-        self.lines.recv_timeout(scaled_timeout(TIMEOUT)).expect("timed out waiting for output")
-    }
-
-    fn interrupt(&self) {
-        let id = i32::try_from(self.child.id()).unwrap();
-        let id = rustix::process::Pid::from_raw(id).unwrap();
-        rustix::process::kill_process(id, rustix::process::Signal::INT).unwrap();
-    }
-}
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+fn spawn_ctl(endpoint: &str, arguments: &[&str]) -> RunningCommand {
+    let mut command = Command::new(metastorectl());
+    command.env("ETCDCTL_ENDPOINTS", endpoint).args(arguments).stdin(Stdio::piped());
+    RunningCommand::start(&mut command)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -710,15 +671,14 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     let client = member.client();
     client.put("w/a", "1").await.unwrap();
 
-    let watch =
-        RunningCommand::start(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
+    let watch = spawn_ctl(&endpoint, &["watch", "--prefix", "w/", "--rev=1", "--prev-kv"]);
     assert_eq!([watch.next_line(), watch.next_line(), watch.next_line()], ["PUT", "w/a", "1"]);
-    let exec = RunningCommand::start(
+    let exec = spawn_ctl(
         &endpoint,
         &["watch", "w/a", "--", "sh", "-c", "echo run $ETCD_WATCH_EVENT_TYPE $ETCD_WATCH_VALUE"],
     );
-    let mut interactive = RunningCommand::start(&endpoint, &["watch", "-i"]);
-    let stdin = interactive.child.stdin.as_mut().unwrap();
+    let mut interactive = spawn_ctl(&endpoint, &["watch", "-i"]);
+    let stdin = interactive.child.0.stdin.as_mut().unwrap();
     stdin.write_all(b"watch w/a --rev 2\n").unwrap();
     let lines: Vec<_> = (0..3).map(|_| interactive.next_line()).collect();
     assert_eq!(lines, ["PUT", "w/a", "1"]);
@@ -732,22 +692,22 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     while exec.next_line() != "run \"PUT\" \"2\"" {}
     drop((watch, exec, interactive));
 
-    let holder = RunningCommand::start(&endpoint, &["lock", "door"]);
+    let holder = spawn_ctl(&endpoint, &["lock", "door"]);
     assert!(holder.next_line().starts_with("door/"));
-    let waiter = RunningCommand::start(&endpoint, &["lock", "door"]);
+    let waiter = spawn_ctl(&endpoint, &["lock", "door"]);
     let early_line = waiter.lines.recv_timeout(Duration::from_millis(300));
     assert!(early_line.is_err(), "two clients hold the lock");
     holder.interrupt();
     assert!(waiter.next_line().starts_with("door/"));
     drop((holder, waiter));
 
-    let first = RunningCommand::start(&endpoint, &["elect", "seat", "first"]);
+    let first = spawn_ctl(&endpoint, &["elect", "seat", "first"]);
     assert!(first.next_line().starts_with("seat/"));
     assert_eq!(first.next_line(), "first");
-    let listener = RunningCommand::start(&endpoint, &["elect", "--listen", "seat"]);
+    let listener = spawn_ctl(&endpoint, &["elect", "--listen", "seat"]);
     assert!(listener.next_line().starts_with("seat/"));
     assert_eq!(listener.next_line(), "first");
-    let second = RunningCommand::start(&endpoint, &["elect", "seat", "second"]);
+    let second = spawn_ctl(&endpoint, &["elect", "seat", "second"]);
     first.interrupt();
     assert!(second.next_line().starts_with("seat/"));
     assert_eq!(second.next_line(), "second");
@@ -755,9 +715,9 @@ async fn watch_lock_elect_and_keep_alive_commands_work() {
     assert_eq!(listener.next_line(), "second");
     drop((first, second, listener));
 
-    let grant_output = RunningCommand::start(&endpoint, &["lease", "grant", "3"]).next_line();
+    let grant_output = spawn_ctl(&endpoint, &["lease", "grant", "3"]).next_line();
     let lease = grant_output.split_whitespace().nth(1).unwrap().to_owned();
-    let keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", &lease]);
+    let keep_alive = spawn_ctl(&endpoint, &["lease", "keep-alive", &lease]);
     for _ in 0..4 {
         assert!(keep_alive.next_line().contains("keepalived with TTL(3)"));
     }
@@ -771,7 +731,7 @@ async fn make_mirror_copies_keys_and_updates() {
         let key = format!("m/{number:02}");
         source.client().put(key, number.to_string()).await.unwrap();
     }
-    let _mirror = RunningCommand::start(
+    let _mirror = spawn_ctl(
         &source.address(),
         &["make-mirror", "--prefix", "m/", "--dest-prefix", "copy/", &target.address()],
     );

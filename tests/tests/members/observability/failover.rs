@@ -1,70 +1,20 @@
 //! metastorectl's failover between endpoints, and its shell completion scripts.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, ChildStdout, Command, Output, Stdio};
-use std::sync::mpsc;
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
-use rustix::process::{Pid, Signal, kill_process};
 use tokio::net::TcpStream;
 
-use crate::support::retry;
+use crate::support::{RunningCommand, retry};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct RunningCommand {
-    child: Child,
-    lines: mpsc::Receiver<String>,
-}
-
-impl RunningCommand {
-    fn start(endpoints: &str, arguments: &[&str]) -> Self {
-        let mut child = Command::new(metastorectl())
-            .arg(format!("--endpoints={endpoints}"))
-            .args(arguments)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let (sender, lines) = mpsc::channel();
-        let out: BufReader<ChildStdout> = BufReader::new(child.stdout.take().unwrap());
-        std::thread::spawn(move || {
-            for line in out.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        Self { child, lines }
-    }
-
-    async fn next_line(&mut self) -> String {
-        eventually("the command prints a line", TIMEOUT, || async {
-            self.lines.try_recv().map_err(|error| error.to_string())
-        })
-        .await
-    }
-
-    fn is_running(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
-    }
-
-    async fn exit_code(&mut self) -> Option<i32> {
-        eventually("the command exits", TIMEOUT, || {
-            let status = self.child.try_wait().unwrap();
-            std::future::ready(status.map(|status| status.code()).ok_or("still running".to_owned()))
-        })
-        .await
-    }
-}
-
-impl Drop for RunningCommand {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+fn spawn_ctl(endpoints: &str, arguments: &[&str]) -> RunningCommand {
+    let mut command = Command::new(metastorectl());
+    command.arg(format!("--endpoints={endpoints}")).args(arguments).stdin(Stdio::null());
+    RunningCommand::start(&mut command)
 }
 
 /// Returns the endpoints with member `first` at the front, so that commands connect to it.
@@ -88,12 +38,12 @@ async fn running_commands_fail_over() {
     let victim = (leader + 1) % 3;
     let endpoints = endpoints_starting_at(&cluster, victim);
     let mirror = Member::start(Binary::MetaStore).await;
-    let mut watch = RunningCommand::start(&endpoints, &["watch", "a"]);
-    let mut lock = RunningCommand::start(&endpoints, &["lock", "name", "--ttl=5"]);
-    let lock_key = lock.next_line().await;
+    let mut watch = spawn_ctl(&endpoints, &["watch", "a"]);
+    let mut lock = spawn_ctl(&endpoints, &["lock", "name", "--ttl=5"]);
+    let lock_key = lock.next_line();
     assert!(lock_key.starts_with("name/"), "{lock_key}");
     let destination = mirror.endpoint();
-    let mut make_mirror = RunningCommand::start(&endpoints, &["make-mirror", &destination]);
+    let mut make_mirror = spawn_ctl(&endpoints, &["make-mirror", &destination]);
     // The first event proves that the watch is established.
     let mut attempts = 0;
     let first_line = loop {
@@ -109,12 +59,7 @@ async fn running_commands_fail_over() {
     cluster.members[victim].kill();
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
-    loop {
-        let line = watch.next_line().await;
-        if line == "meanwhile" {
-            break;
-        }
-    }
+    while watch.next_line() != "meanwhile" {}
     let target = mirror.client();
     eventually("the mirror catches up", TIMEOUT, || {
         let target = target.clone();
@@ -286,8 +231,8 @@ async fn requests_that_a_learner_rejects_fail_over() {
         let output = run(&endpoints, line);
         assert!(output.status.success(), "{line}: {output:?}");
     }
-    let mut watch = RunningCommand::start(&endpoints, &["watch", "a", "--rev=4"]);
-    assert_eq!(watch.next_line().await, "PUT");
+    let watch = spawn_ctl(&endpoints, &["watch", "a", "--rev=4"]);
+    assert_eq!(watch.next_line(), "PUT");
     let output = run(&learner, "put a 1");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
 }
@@ -299,21 +244,21 @@ async fn a_lock_is_lost_when_its_lease_expires() {
     let grant_output = run(&endpoint, "lease grant 5");
     let grant_output = String::from_utf8(grant_output.stdout).unwrap();
     let lease = grant_output.split(' ').nth(1).unwrap();
-    let mut lock = RunningCommand::start(&endpoint, &["lock", "a", "--ttl=5"]);
+    let mut lock = spawn_ctl(&endpoint, &["lock", "a", "--ttl=5"]);
     let script =
         "trap 'echo terminated; exit 0' TERM; echo runs; for i in $(seq 600); do sleep 0.1; done";
     let mut lock_with_script =
-        RunningCommand::start(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
-    let mut keep_alive = RunningCommand::start(&endpoint, &["lease", "keep-alive", lease]);
-    assert!(lock.next_line().await.starts_with("a/"));
-    assert_eq!(lock_with_script.next_line().await, "runs");
-    assert!(keep_alive.next_line().await.contains("keepalived"));
+        spawn_ctl(&endpoint, &["lock", "b", "--ttl=5", "--", "sh", "-c", script]);
+    let mut keep_alive = spawn_ctl(&endpoint, &["lease", "keep-alive", lease]);
+    assert!(lock.next_line().starts_with("a/"));
+    assert_eq!(lock_with_script.next_line(), "runs");
+    assert!(keep_alive.next_line().contains("keepalived"));
     // Outlast the TTLs, to show that the leases are renewed.
     tokio::time::sleep(Duration::from_secs(7)).await;
     assert!(lock.is_running() && lock_with_script.is_running() && keep_alive.is_running());
     member.pause();
     assert_eq!(lock.exit_code().await, Some(1));
-    assert_eq!(lock_with_script.next_line().await, "terminated");
+    assert_eq!(lock_with_script.next_line(), "terminated");
     assert_eq!(lock_with_script.exit_code().await, Some(1));
     assert_eq!(keep_alive.exit_code().await, Some(0));
     let last_line = keep_alive.lines.iter().last().unwrap();
@@ -326,9 +271,9 @@ async fn a_lock_is_lost_when_its_lease_expires() {
 async fn a_lock_is_acquired_despite_a_compaction() {
     let mut member = Member::start(Binary::MetaStore).await;
     let endpoint = member.endpoint();
-    let mut holder = RunningCommand::start(&endpoint, &["lock", "a"]);
-    assert!(holder.next_line().await.starts_with("a/"));
-    let mut waiter = RunningCommand::start(&endpoint, &["lock", "a"]);
+    let mut holder = spawn_ctl(&endpoint, &["lock", "a"]);
+    assert!(holder.next_line().starts_with("a/"));
+    let waiter = spawn_ctl(&endpoint, &["lock", "a"]);
     let mut lock_keys = run(&endpoint, "get --prefix --keys-only a/");
     while String::from_utf8_lossy(&lock_keys.stdout).matches("a/").count() < 2 {
         lock_keys = run(&endpoint, "get --prefix --keys-only a/");
@@ -345,10 +290,9 @@ async fn a_lock_is_acquired_despite_a_compaction() {
     member.restart().await;
     // Give the waiting command time to reopen its watch.
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let holder_pid = holder.child.id().try_into().unwrap();
-    kill_process(Pid::from_raw(holder_pid).unwrap(), Signal::INT).unwrap();
+    holder.interrupt();
     assert_eq!(holder.exit_code().await, Some(0));
-    assert!(waiter.next_line().await.starts_with("a/"));
+    assert!(waiter.next_line().starts_with("a/"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -364,14 +308,14 @@ async fn commands_reauthenticate_after_token_expiry() {
     run_ok("user add root:a");
     run_ok("user grant-role root root");
     run_ok("auth enable");
-    let mut watch = RunningCommand::start(&endpoint, &["--user=root:a", "watch", "a"]);
+    let watch = spawn_ctl(&endpoint, &["--user=root:a", "watch", "a"]);
     run_ok("--user=root:a lock l -- sleep 8");
     let lock_key = run_ok("--user=root:a get --prefix l/");
     assert_eq!(lock_key, b"", "the lock is still held");
     member.kill();
     member.restart().await;
     run_ok("--user=root:a put a 1");
-    assert_eq!(watch.next_line().await, "PUT");
+    assert_eq!(watch.next_line(), "PUT");
 }
 
 fn bash_completions(words: &[&str]) -> String {
