@@ -19,6 +19,8 @@ use metastore_tests::certificates::{TestCa, client_config, request};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 use session::Session;
 
+use crate::support::start_members;
+
 /// Timeout for operations that are normally quick.
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Steps that take longer are logged.
@@ -41,20 +43,12 @@ impl Stores {
             let builder = MemberBuilder::new(binary).flag(FAST_BCRYPT);
             flags.iter().fold(builder, |builder, flag| builder.flag(*flag))
         });
-        let members = Self::start_members(builders).await;
+        let members = start_members(builders).await;
         Self {
             sessions: members.iter().map(|member| Session::new(&member.endpoint())).collect(),
             _members: members,
             _dir: None,
         }
-    }
-
-    async fn start_members(builders: [MemberBuilder; 2]) -> Vec<Member> {
-        let mut members: Vec<Member> = builders.into_iter().map(MemberBuilder::spawn).collect();
-        for member in &mut members {
-            member.ready().await;
-        }
-        members
     }
 
     /// Starts servers that require client certificates, with a client for each common name. In a script (see
@@ -74,7 +68,7 @@ impl Stores {
                 .flag("--client-cert-auth")
                 .flag(format!("--trusted-ca-file={}", ca.display()))
         });
-        let members = Self::start_members(builders).await;
+        let members = start_members(builders).await;
         let configs: HashMap<String, _> = names
             .iter()
             .map(|name| {

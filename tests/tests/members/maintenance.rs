@@ -18,7 +18,7 @@ use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
 use tonic::Code;
 
-use crate::support::{compact, delete, member_id, wait_for_log};
+use crate::support::{compact, delete, member_id, restart_with_flag, wait_for_log};
 
 /// Timeout for operations that take a few seconds on an idle machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -137,9 +137,7 @@ async fn a_member_with_a_smaller_quota_raises_the_alarm_for_itself() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(server_under_test(), 3).await;
         let index = (cluster.leader().await + 1) % 3;
-        cluster.members[index].terminate().await;
-        cluster.members[index].add_flag("--quota-backend-bytes=100000");
-        cluster.members[index].restart().await;
+        restart_with_flag(&mut cluster.members[index], "--quota-backend-bytes=100000").await;
         let restarted_id = member_id(&cluster.members[index]).await;
         let other = cluster.members[(index + 1) % 3].client();
         // The other members have room and accept the write. The restarted member exceeds its quota on apply.
@@ -578,9 +576,7 @@ async fn force_new_cluster_recovers_from_one_member() {
         assert!(client.put("new", "2").await.unwrap() > revision);
 
         // The cluster still has a single member after the flag is removed.
-        survivor.terminate().await;
-        survivor.add_flag("--force-new-cluster=false");
-        survivor.restart().await;
+        restart_with_flag(&mut survivor, "--force-new-cluster=false").await;
         let client = survivor.client();
         assert_eq!(client.members().await.unwrap().len(), 1);
         client.put("new", "3").await.unwrap();

@@ -22,7 +22,7 @@ use metastore_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::support::{compact, delete, grant, put_txn, retry, watch_requests};
+use crate::support::{compact, delete, grant, put_txn, restart_with_flag, retry, watch_requests};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
@@ -690,9 +690,8 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         let source = etcd_from_snapshot(&cluster, dir.path());
         assert_ctl_fails(&cluster, &["rollback"], "was started without --mirror-endpoints");
         for member in &mut cluster.members {
-            member.add_flag(&format!("--mirror-endpoints=http://{}", source.client_address()));
-            member.terminate().await;
-            member.restart().await;
+            let flag = format!("--mirror-endpoints=http://{}", source.client_address());
+            restart_with_flag(member, &flag).await;
         }
         let client = cluster.members[0].client();
         grant(&client, 8, 600).await;
@@ -748,9 +747,8 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         let source = etcd_from_snapshot(&cluster, dir.path());
         let revision = client.status().await.unwrap().header.unwrap().revision;
         let member = &mut cluster.members[0];
-        member.add_flag(&format!("--mirror-endpoints=http://{}", source.client_address()));
-        member.terminate().await;
-        member.restart().await;
+        let flag = format!("--mirror-endpoints=http://{}", source.client_address());
+        restart_with_flag(member, &flag).await;
         let client = member.client();
         client.put("key", "value").await.unwrap();
         let revoke = pb::LeaseRevokeRequest { id: 6 };

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::{StreamExt, TryFutureExt, stream};
 use metastore_proto::etcdserverpb as pb;
-use metastore_tests::{Client, Member, MemberBuilder, eventually, scaled_timeout};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
 use rustix::process::{Pid, Signal, kill_process};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -67,6 +67,27 @@ impl RunningCommand {
 /// Returns the names and peer URLs of these members.
 pub fn peers(builders: &[MemberBuilder]) -> Vec<(String, String)> {
     builders.iter().map(|builder| (builder.member_name().to_owned(), builder.peer_url())).collect()
+}
+
+/// Starts a single member with extra flags.
+pub async fn start_with_flags(binary: Binary, flags: &[&str]) -> Member {
+    flags.iter().copied().fold(MemberBuilder::new(binary), MemberBuilder::flag).start().await
+}
+
+/// Starts the members concurrently, and waits until all are ready.
+pub async fn start_members(builders: impl IntoIterator<Item = MemberBuilder>) -> Vec<Member> {
+    let mut members: Vec<_> = builders.into_iter().map(MemberBuilder::spawn).collect();
+    for member in &mut members {
+        member.ready().await;
+    }
+    members
+}
+
+/// Stops a member gracefully, and starts it again with one more flag.
+pub async fn restart_with_flag(member: &mut Member, flag: &str) {
+    member.terminate().await;
+    member.add_flag(flag);
+    member.restart().await;
 }
 
 /// Like [`eventually`], for any error type.

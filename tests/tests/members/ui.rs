@@ -27,7 +27,7 @@ use crate::process::disk::SmallDisk;
 use crate::process::self_healing::corrupt_member;
 
 use crate::history::ArchiveFixture;
-use crate::support::{compact, delete, retry, wait_for_log};
+use crate::support::{compact, delete, retry, start_with_flags, wait_for_log};
 
 /// A browser needs seconds to start on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -261,8 +261,7 @@ impl Drop for Page {
 }
 
 async fn start_member(flags: &[&str]) -> Member {
-    let builder = MemberBuilder::new(Binary::MetaStore);
-    flags.iter().fold(builder, |builder, flag| builder.flag(*flag)).start().await
+    start_with_flags(Binary::MetaStore, flags).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::json::normalize;
 use super::*;
+use crate::support::start_with_flags;
 
 fn handshake(path: &str) -> HttpRequest {
     versioned_handshake(path, "13")
@@ -95,10 +96,8 @@ async fn websockets_match_etcd() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn disallowed_origins_cannot_write_or_open_a_websocket() {
     with_test_timeout(async {
-        let member = MemberBuilder::new(Binary::MetaStore)
-            .flag("--cors=https://good.example:443")
-            .start()
-            .await;
+        let member =
+            start_with_flags(Binary::MetaStore, &["--cors=https://good.example:443"]).await;
         let address = member.address();
         // Browsers send this without a CORS preflight.
         let put = HttpRequest::new("POST", "/v3/kv/put")

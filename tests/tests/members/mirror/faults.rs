@@ -133,9 +133,8 @@ async fn a_leader_that_cannot_reach_etcd_transfers_leadership() {
         let mut cluster = start_three_member_mirror(&source).await;
         let isolated = (cluster.leader().await + 1) % 3;
         let member = &mut cluster.members[isolated];
-        member.add_flag(&format!("--mirror-endpoints=http://127.0.0.1:{}", free_port()));
-        member.terminate().await;
-        member.restart().await;
+        let flag = format!("--mirror-endpoints=http://127.0.0.1:{}", free_port());
+        restart_with_flag(member, &flag).await;
         let isolated_id = member_id(&cluster.members[isolated]).await;
         let leader = cluster.members[cluster.leader().await].client();
         let request = pb::MoveLeaderRequest { target_id: isolated_id, ..Default::default() };
@@ -393,9 +392,7 @@ async fn a_rollback_waits_for_a_slow_etcd() {
         compact(&client, 5).await;
         let member = &mut cluster.members[0];
         let endpoint = slow_proxy(&etcd, &Arc::default()).await;
-        member.add_flag(&format!("--mirror-endpoints={endpoint}"));
-        member.terminate().await;
-        member.restart().await;
+        restart_with_flag(member, &format!("--mirror-endpoints={endpoint}")).await;
         assert_ctl_succeeds(&cluster, &["rollback", "--max-pause=10s"]);
     })
     .await;
@@ -492,9 +489,7 @@ async fn one_member_over_its_quota_blocks_a_cutover() {
         }
         let follower = (cluster.leader().await + 1) % 3;
         let member = &mut cluster.members[follower];
-        member.add_flag("--quota-backend-bytes=1000000");
-        member.terminate().await;
-        member.restart().await;
+        restart_with_flag(member, "--quota-backend-bytes=1000000").await;
         assert_ne!(cluster.leader().await, follower);
         assert_ctl_fails(
             &cluster,

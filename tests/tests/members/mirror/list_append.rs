@@ -55,9 +55,7 @@ async fn migrate_and_roll_back() {
     let directory = tempfile::tempdir().unwrap();
     let etcd = etcd_from_snapshot(&cluster, directory.path()).start().await;
     for member in &mut cluster.members {
-        member.add_flag(&format!("--mirror-endpoints={}", etcd.endpoint()));
-        member.terminate().await;
-        member.restart().await;
+        restart_with_flag(member, &format!("--mirror-endpoints={}", etcd.endpoint())).await;
     }
     switch_authority_and_kill_leader(
         &mut cluster,

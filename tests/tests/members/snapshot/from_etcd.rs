@@ -11,7 +11,7 @@ use super::{
     ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, to_str,
     try_run, with_test_timeout,
 };
-use crate::support::peers;
+use crate::support::{peers, start_members};
 
 async fn filled_etcd() -> Member {
     let etcd = Member::start(Binary::Etcd).await;
@@ -254,17 +254,10 @@ async fn a_killed_etcd_cluster_restarts_as_metastore() {
         for member in &mut etcd.members {
             member.kill();
         }
-        let mut ours: Vec<Member> = etcd
-            .members
-            .iter()
-            .map(|member| {
-                let data = member.data_dir().to_owned();
-                metastore_with_data_dir(member.builder().clone(), &data, "rocksdb").spawn()
-            })
-            .collect();
-        for member in &mut ours {
-            member.ready().await;
-        }
+        let builders = etcd.members.iter().map(|member| {
+            metastore_with_data_dir(member.builder().clone(), member.data_dir(), "rocksdb")
+        });
+        let ours = start_members(builders).await;
         for member in &ours {
             wait_for_store(member, &expected).await;
             member.assert_log_is_clean();

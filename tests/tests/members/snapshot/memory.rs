@@ -14,7 +14,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder};
 use super::{
     StoreSummary, TestDir, metastoreutl, restore, save, start_metastore, to_str, with_test_timeout,
 };
-use crate::support::wait_for_log;
+use crate::support::{start_with_flags, wait_for_log};
 
 const SNAPSHOT_BYTES_DEFAULT: usize = 64 << 20;
 const VALUE_BYTES: usize = 256 << 10;
@@ -134,10 +134,7 @@ async fn importing_an_etcd_snapshot_uses_little_memory() {
         let dir = TestDir::new();
         let file = dir.path("etcd.db");
         let expected = {
-            let etcd = MemberBuilder::new(Binary::Etcd)
-                .flag("--quota-backend-bytes=8589934592")
-                .start()
-                .await;
+            let etcd = start_with_flags(Binary::Etcd, &["--quota-backend-bytes=8589934592"]).await;
             fill(&etcd.client(), bytes).await;
             save(&etcd, &file);
             StoreSummary::fetch(&etcd.client()).await

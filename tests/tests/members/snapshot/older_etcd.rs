@@ -14,7 +14,7 @@ use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 
 use super::{ENGINES, TestDir, metastoreutl, restore, run, to_str, try_run, with_test_timeout};
-use crate::support::retry;
+use crate::support::{retry, start_members};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for another test that uses the same ports.
@@ -85,15 +85,14 @@ impl Fixture {
             .collect()
     }
 
-    /// Starts MetaStore on one member's data directory.
-    fn spawn(&self, member: &ListedMember) -> Member {
+    /// Configures MetaStore for one member's data directory.
+    fn builder(&self, member: &ListedMember) -> MemberBuilder {
         let ports = (first_port(&member.client_urls), first_port(&member.peer_urls));
         MemberBuilder::new(Binary::MetaStore)
             .name(&member.name)
             .ports(ports.0, ports.1)
             .data_dir(&self.dir.path(&member.name))
             .flag(format!("--engine={}", self.engine))
-            .spawn()
     }
 
     /// Starts MetaStore on all directories, and compares the result with real etcd.
@@ -105,16 +104,11 @@ impl Fixture {
             1 => (None, etcd_members.iter().collect::<Vec<_>>()),
             _ => (etcd_members.last(), etcd_members.iter().take(etcd_members.len() - 1).collect()),
         };
-        let mut members: Vec<_> =
-            early_members.into_iter().map(|member| self.spawn(member)).collect();
-        for member in &mut members {
-            member.ready().await;
-        }
+        let mut members =
+            start_members(early_members.into_iter().map(|member| self.builder(member))).await;
         self.assert_matches_etcd(&members, &etcd_members).await;
         if let Some(late_member) = late_member {
-            let mut member = self.spawn(late_member);
-            member.ready().await;
-            members.push(member);
+            members.push(self.builder(late_member).start().await);
             self.assert_matches_etcd(&members, &etcd_members).await;
             // The late member can vote: the cluster keeps its quorum without the first member.
             members[0].kill();

@@ -9,7 +9,7 @@ use metastore_tests::binaries::{metastorectl, server_under_test, tool};
 use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
-use crate::support::KillOnDrop;
+use crate::support::{KillOnDrop, start_members};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -27,11 +27,8 @@ async fn cluster_bootstraps_with_etcd_discovery() {
     let registry = Member::start(Binary::Etcd).await;
     let client = registry.client();
     client.put("/_etcd/registry/abc/_config/size", "3").await.unwrap();
-    let mut members: Vec<_> =
-        ["m0", "m1", "m2"].map(|name| member(&registry, name, "abc").spawn()).into();
-    for member in &mut members {
-        member.ready().await;
-    }
+    let builders = ["m0", "m1", "m2"].map(|name| member(&registry, name, "abc"));
+    let mut members = start_members(builders).await;
     let member_list = members[0].client().members().await.unwrap();
     assert_eq!(member_list.len(), 3);
     // The registry entries have etcd's format: member ID, name and URL.
@@ -61,8 +58,7 @@ async fn cluster_bootstraps_with_etcd_discovery() {
     // A restart does not need the registry.
     drop(registry);
     members[1].kill();
-    members[1].respawn();
-    members[1].ready().await;
+    members[1].restart().await;
 }
 
 async fn registry_entries(client: &Client) -> BTreeSet<(String, String)> {

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Certificates, TIMEOUT, assert_ok, combined_output, etcdctl, http_get, wait_for_log};
+use crate::support::{start_members, start_with_flags};
 
 #[tokio::test]
 #[ignore = "needs external tools"]
@@ -130,19 +131,14 @@ async fn peers_connect_over_unix_sockets() {
     let dir = tempfile::tempdir().unwrap();
     let url = |index: usize| format!("unix://{}", dir.path().join(format!("{index}")).display());
     let peers: Vec<_> = (0..3).map(|index| (format!("m{index}"), url(index))).collect();
-    let mut members: Vec<Member> = (0..3)
-        .map(|index| {
-            MemberBuilder::new(Binary::MetaStore)
-                .name(&format!("m{index}"))
-                .initial_cluster(peers.clone())
-                .flag(format!("--listen-peer-urls={}", url(index)))
-                .flag(format!("--initial-advertise-peer-urls={}", url(index)))
-                .spawn()
-        })
-        .collect();
-    for member in &mut members {
-        member.ready().await;
-    }
+    let builders = (0..3).map(|index| {
+        MemberBuilder::new(Binary::MetaStore)
+            .name(&format!("m{index}"))
+            .initial_cluster(peers.clone())
+            .flag(format!("--listen-peer-urls={}", url(index)))
+            .flag(format!("--initial-advertise-peer-urls={}", url(index)))
+    });
+    let members = start_members(builders).await;
     members[0].client().put("a", "b").await.unwrap();
     let (pair, _) = members[1].client().get("a").await.unwrap();
     assert_eq!(pair.unwrap().value, "b");
@@ -150,10 +146,8 @@ async fn peers_connect_over_unix_sockets() {
 
 #[tokio::test]
 async fn port_0_picks_and_logs_a_port() {
-    let member = MemberBuilder::new(server_under_test())
-        .flag("--listen-client-urls=http://127.0.0.1:0")
-        .start()
-        .await;
+    let member =
+        start_with_flags(server_under_test(), &["--listen-client-urls=http://127.0.0.1:0"]).await;
     let line = wait_for_log(&member, &["serving client traffic insecurely"]).await;
     let line: serde_json::Value = serde_json::from_str(&line).unwrap();
     let address = line["address"].as_str().unwrap().to_owned();

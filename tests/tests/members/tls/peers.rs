@@ -10,7 +10,7 @@ use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{Certificates, http_get, wait_for_log};
-use crate::support::peers;
+use crate::support::{peers, restart_with_flag, start_members};
 
 const CLUSTER_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -26,14 +26,8 @@ pub async fn start_peer_tls_cluster(
         })
         .collect();
     let initial_cluster = peers(&builders);
-    let mut members: Vec<_> = builders
-        .into_iter()
-        .map(|builder| builder.initial_cluster(initial_cluster.clone()).spawn())
-        .collect();
-    for member in &mut members {
-        member.ready().await;
-    }
-    members
+    let builders = builders.into_iter();
+    start_members(builders.map(|builder| builder.initial_cluster(initial_cluster.clone()))).await
 }
 
 /// Writes through each member, and reads the value back from the next one.
@@ -97,8 +91,7 @@ async fn three_members_use_peer_tls_and_reload_certificates() {
     certificates.issuer.issue(dir, "server", request("second"));
     for member in &mut members {
         member.kill();
-        member.respawn();
-        member.ready().await;
+        member.restart().await;
     }
     assert_replicates(&members, "second").await;
 }
@@ -287,9 +280,7 @@ async fn restart_with_peer_schemes(cluster: &mut Cluster, schemes: &[&str]) {
         let member = &mut cluster.members[index];
         let address = member.builder().peer_address();
         let urls: Vec<_> = schemes.iter().map(|scheme| format!("{scheme}://{address}")).collect();
-        member.add_flag(&format!("--listen-peer-urls={}", urls.join(",")));
-        member.terminate().await;
-        member.restart().await;
+        restart_with_flag(member, &format!("--listen-peer-urls={}", urls.join(","))).await;
         assert_replicates(&cluster.members, &format!("{schemes:?} {index}")).await;
     }
 }

@@ -128,8 +128,7 @@ async fn auto_tls_certificates_survive_a_restart() {
     let ca = Some(cert.as_path());
     super::assert_ok(&super::etcdctl(&member.endpoint(), ca, None, "put a b"));
     member.kill();
-    member.respawn();
-    member.ready().await;
+    member.restart().await;
     assert_eq!(std::fs::read_to_string(&cert).unwrap(), original_pem);
     super::assert_ok(&super::etcdctl(&member.endpoint(), ca, None, "get a"));
 }
