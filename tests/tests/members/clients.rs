@@ -14,7 +14,7 @@ use metastore_tests::binaries::{client_runner, server_under_test, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 use tokio::task::block_in_place;
 
-use crate::support::{RunningCommand, member_id};
+use crate::support::{RunningCommand, member_id, wait_for_value};
 
 /// Timeout for one etcdctl command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
@@ -469,20 +469,9 @@ async fn etcdctl_mirrors_into_another_store() {
     }
     let _mirror =
         spawn_etcdctl(&source.endpoint(), &["make-mirror", "--prefix", "m/", &target.address()]);
-    let wait_for_value = |key: &'static str, expected: Option<&'static str>| {
-        let client = target.client();
-        eventually("the mirror catches up", COMMAND_TIMEOUT, move || {
-            let client = client.clone();
-            async move {
-                let (pair, _) = client.get(key).await.map_err(|error| error.to_string())?;
-                let value = pair.map(|pair| String::from_utf8_lossy(&pair.value).into_owned());
-                if value.as_deref() == expected { Ok(()) } else { Err(format!("{key}={value:?}")) }
-            }
-        })
-    };
-    wait_for_value("m/49", Some("49")).await;
+    wait_for_value(&target.client(), "m/49", "49", COMMAND_TIMEOUT).await;
     source.client().put("m/00", "changed").await.unwrap();
-    wait_for_value("m/00", Some("changed")).await;
+    wait_for_value(&target.client(), "m/00", "changed", COMMAND_TIMEOUT).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -22,7 +22,9 @@ use metastore_tests::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-use crate::support::{compact, delete, grant, put_txn, restart_with_flag, retry, watch_requests};
+use crate::support::{
+    compact, delete, ensure, grant, put_txn, restart_with_flag, retry, watch_requests,
+};
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a change may take to be mirrored on a busy machine.
@@ -114,11 +116,10 @@ async fn assert_in_sync(source: &Client, mirror: &Client) {
         let actual = mirror.hash_kv(revision).await;
         let actual = actual.map_err(|status| status.to_string())?;
         let fingerprint = |hash: &pb::HashKvResponse| (hash.hash, hash.compact_revision);
-        if fingerprint(&actual) == fingerprint(&expected) {
-            Ok(())
-        } else {
-            Err(format!("{actual:?} instead of {expected:?}"))
-        }
+        ensure(
+            fingerprint(&actual) == fingerprint(&expected),
+            format!("{actual:?} instead of {expected:?}"),
+        )
     })
     .await;
     eventually("the mirror has the source's leases", MIRROR_TIMEOUT, || async {
@@ -291,11 +292,7 @@ async fn fail_during_cutover(delay: Duration, victim: &str) {
     eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
         let output = metastorectl(&cluster, &["cutover", "--accept-direct-writers"]);
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() || text.contains("has already cut over") {
-            Ok(())
-        } else {
-            Err(text)
-        }
+        ensure(output.status.success() || text.contains("has already cut over"), text)
     })
     .await;
     let error = source.client().put("late", "value").await.unwrap_err();
@@ -555,11 +552,7 @@ async fn direct_writers_block_a_cutover() {
         etcd.put("past", "value").await.unwrap();
         eventually("the direct writer is found", MIRROR_TIMEOUT, || async {
             let text = String::from_utf8_lossy(&dry_run().stderr).into_owned();
-            if text.contains("1 writes, ") && text.contains("\"past\"") {
-                Ok(())
-            } else {
-                Err(text)
-            }
+            ensure(text.contains("1 writes, ") && text.contains("\"past\""), text)
         })
         .await;
         // The lease has expired by now. The deletion of its key must not count as a direct write to etcd.

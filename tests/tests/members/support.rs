@@ -99,6 +99,22 @@ pub async fn retry<T, E: Display, F: Future<Output = Result<T, E>>>(
     eventually(reason, timeout, || attempt().map_err(|error| error.to_string())).await
 }
 
+/// Turns a condition into a result for [`eventually`], which reports `observed` if it times out.
+pub fn ensure(condition: bool, observed: impl Display) -> Result<(), String> {
+    if condition { Ok(()) } else { Err(observed.to_string()) }
+}
+
+/// Waits until a linearizable read of `key` returns `value`.
+pub async fn wait_for_value(client: &Client, key: &'static str, value: &str, timeout: Duration) {
+    eventually(&format!("{key} is {value:?}"), timeout, || async {
+        match client.get(key).await {
+            Ok((Some(pair), _)) if pair.value == value.as_bytes() => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
 /// Waits for a log line that contains all of these texts, and returns it.
 pub async fn wait_for_log(member: &Member, texts: &[&str]) -> String {
     eventually(&format!("the log has a line with {texts:?}"), LOG_TIMEOUT, || async {

@@ -23,7 +23,7 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, scaled_timeout};
 use tempfile::TempDir;
 
-use crate::support::wait_for_log;
+use crate::support::{ensure, wait_for_log};
 
 /// A generous timeout for operations that normally take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -430,11 +430,7 @@ impl Load {
         let start = self.successes.load(Ordering::Relaxed);
         eventually("requests keep succeeding", TIMEOUT, || async {
             assert!(!self.task.is_finished(), "a request failed");
-            if self.successes.load(Ordering::Relaxed) > start + 10 {
-                Ok(())
-            } else {
-                Err("not yet".to_owned())
-            }
+            ensure(self.successes.load(Ordering::Relaxed) > start + 10, "not yet")
         })
         .await;
     }

@@ -14,7 +14,7 @@ use rustix::process::Signal;
 use tokio::time::sleep;
 
 use super::*;
-use crate::support::retry;
+use crate::support::{ensure, retry};
 
 impl ArchiveFixture {
     /// Returns the archived changes under a prefix.
@@ -298,7 +298,7 @@ async fn the_active_role_does_not_flap_between_two_archivers() {
         let (writer, _) = spawn_writer(setup.client.clone());
         eventually("the archivers have written many files", TIMEOUT, || async {
             let files = setup.files("000001/changes").len();
-            (files >= FILES).then_some(()).ok_or(files.to_string())
+            ensure(files >= FILES, files)
         })
         .await;
         writer.abort();
@@ -334,9 +334,7 @@ async fn changes_are_spooled_while_the_bucket_is_unreachable() {
         setup.assert_all_archived().await;
         eventually("the archiver catches up", TIMEOUT, || async {
             let status = archiver.status();
-            (status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "")
-                .then_some(())
-                .ok_or(status.to_string())
+            ensure(status["lagSeconds"].as_f64() < Some(2.0) && status["error"] == "", status)
         })
         .await;
     })
@@ -352,9 +350,7 @@ async fn a_full_spool_loses_no_changes() {
         let (writer, _) = spawn_writer(setup.client.clone());
         eventually("the spool is full", TIMEOUT, || async {
             let error = archiver.status()["error"].to_string();
-            (error.contains("write to the bucket") && error.contains("--spool-bytes"))
-                .then_some(())
-                .ok_or(error)
+            ensure(error.contains("write to the bucket") && error.contains("--spool-bytes"), error)
         })
         .await;
         assert_eq!(
@@ -694,8 +690,8 @@ async fn a_corrupt_last_file_is_reported_and_a_deleted_archive_is_recreated() {
             setup.put_and_archive("a", value).await;
         }
         let heartbeat = setup.path("buckets/bucket/history/000001/heartbeat.json");
-        eventually("heartbeat.json records the last revision", TIMEOUT, || async {
-            fs::read_to_string(&heartbeat).unwrap().find("\"revision\":3").ok_or(String::new())
+        wait_until("heartbeat.json records the last revision", || {
+            fs::read_to_string(&heartbeat).unwrap().contains("\"revision\":3")
         })
         .await;
         archiver.stop();

@@ -414,21 +414,14 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
         let member = &mut cluster.members[0];
         let file = member.data_dir().join("member/source.db");
         assert!(!file.exists());
-        let check_exists = |expected: bool| {
-            let file = &file;
-            move || async move {
-                if file.exists() == expected {
-                    Ok(())
-                } else {
-                    Err(format!("{} exists: {}", file.display(), !expected))
-                }
-            }
-        };
         for user in ["alice:apple", "bob:bean"] {
             relay.set(Link::with_bandwidth(200_000));
             let output = ctl_at(&source.endpoint(), &["user", "add", user]);
             assert!(output.status.success(), "{output:?}");
-            eventually("the users are being copied", MIRROR_TIMEOUT, check_exists(true)).await;
+            eventually("the users are being copied", MIRROR_TIMEOUT, || async {
+                ensure(file.exists(), "the file is missing")
+            })
+            .await;
             if user == "bob:bean" {
                 member.kill();
             }
@@ -436,7 +429,10 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             if user == "bob:bean" {
                 member.restart().await;
             }
-            eventually("the file is removed", MIRROR_TIMEOUT, check_exists(false)).await;
+            eventually("the file is removed", MIRROR_TIMEOUT, || async {
+                ensure(!file.exists(), "the file exists")
+            })
+            .await;
         }
     })
     .await;

@@ -121,11 +121,7 @@ async fn switch_authority_and_kill_leader(
     eventually("the other cluster is authoritative", TEST_TIMEOUT, || async {
         let output = tokio::task::block_in_place(|| metastorectl(cluster, arguments));
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
-        if output.status.success() || error.contains(already_done_message) {
-            Ok(())
-        } else {
-            Err(error)
-        }
+        ensure(output.status.success() || error.contains(already_done_message), error)
     })
     .await;
 }

@@ -14,7 +14,7 @@ use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Member, eventually, scaled_timeout};
 use prost::Message;
 
-use crate::support::RunningCommand;
+use crate::support::{RunningCommand, wait_for_value};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Plausible remaining TTLs of a 1000-second lease. They are masked in the output.
@@ -735,20 +735,9 @@ async fn make_mirror_copies_keys_and_updates() {
         &source.address(),
         &["make-mirror", "--prefix", "m/", "--dest-prefix", "copy/", &target.address()],
     );
-    let wait_for = async |key: &'static str, value: &'static str| {
-        let client = target.client();
-        eventually("the mirror catches up", TIMEOUT, || async {
-            let (pair, _) = client.get(key).await.map_err(|error| error.to_string())?;
-            match pair {
-                Some(pair) if pair.value == value => Ok(()),
-                other => Err(format!("{key}: {other:?}")),
-            }
-        })
-        .await;
-    };
-    wait_for("copy/29", "29").await;
+    wait_for_value(&target.client(), "copy/29", "29", TIMEOUT).await;
     source.client().put("m/00", "changed").await.unwrap();
-    wait_for("copy/00", "changed").await;
+    wait_for_value(&target.client(), "copy/00", "changed", TIMEOUT).await;
 }
 
 fn help(binary: &Path, command: &[String]) -> String {

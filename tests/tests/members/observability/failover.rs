@@ -7,7 +7,7 @@ use metastore_tests::binaries::{metastorectl, tool};
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 use tokio::net::TcpStream;
 
-use crate::support::{RunningCommand, retry};
+use crate::support::{RunningCommand, retry, wait_for_value};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -60,17 +60,7 @@ async fn running_commands_fail_over() {
     put(&cluster.members[leader], "a", "meanwhile").await;
     // No event is missed: the value written during the failover arrives.
     while watch.next_line() != "meanwhile" {}
-    let target = mirror.client();
-    eventually("the mirror catches up", TIMEOUT, || {
-        let target = target.clone();
-        async move {
-            match target.get("a").await {
-                Ok((Some(pair), _)) if pair.value == "meanwhile" => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        }
-    })
-    .await;
+    wait_for_value(&mirror.client(), "a", "meanwhile", TIMEOUT).await;
     // Outlast the lock's TTL, to show that its lease is renewed through another member.
     tokio::time::sleep(Duration::from_secs(8)).await;
     assert!(lock.is_running(), "the lock was lost");

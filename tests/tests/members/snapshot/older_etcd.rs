@@ -52,10 +52,7 @@ impl Fixture {
     async fn open(name: &str, engine: &'static str) -> Self {
         let lock_file = std::env::temp_dir().join(format!("metastore-test-ports-{name}"));
         let lock_file = File::create(lock_file).unwrap();
-        eventually("the ports are free", PORTS_TIMEOUT, || async {
-            lock_file.try_lock().map_err(|error| error.to_string())
-        })
-        .await;
+        retry("the ports are free", PORTS_TIMEOUT, || async { lock_file.try_lock() }).await;
         let dir = TestDir::new();
         let fixtures_dir =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/members/snapshot/older-etcd");

@@ -9,7 +9,7 @@ use metastore_tests::binaries::{metastorectl, server_under_test, tool};
 use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
-use crate::support::{KillOnDrop, start_members};
+use crate::support::{KillOnDrop, start_members, wait_for_value};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -40,11 +40,7 @@ async fn cluster_bootstraps_with_etcd_discovery() {
         member_list.iter().map(entry).collect()
     });
     members[0].client().put("a", "b").await.unwrap();
-    eventually("the write is replicated", TIMEOUT, || async {
-        let (pair, _) = members[2].client().get("a").await.map_err(|error| error.to_string())?;
-        pair.map(|_| ()).ok_or_else(|| "no key".to_owned())
-    })
-    .await;
+    wait_for_value(&members[2].client(), "a", "b", TIMEOUT).await;
 
     // A fourth member and an unknown token are both rejected.
     for (name, token, reason) in [
@@ -260,11 +256,7 @@ async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::proce
                 .unwrap();
             let _proxy = KillOnDrop(child);
             let client = Client::new(&format!("http://{listen_address}"));
-            eventually("the proxy has found the members", TIMEOUT, || async {
-                let (pair, _) = client.get("found").await.map_err(|error| error.to_string())?;
-                pair.map(|_| ()).ok_or_else(|| "no key".to_owned())
-            })
-            .await;
+            wait_for_value(&client, "found", "by dns", TIMEOUT).await;
         }
     }
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Certificates, TIMEOUT, assert_ok, combined_output, etcdctl, http_get, wait_for_log};
-use crate::support::{start_members, start_with_flags};
+use crate::support::{ensure, start_members, start_with_flags};
 
 #[tokio::test]
 #[ignore = "needs external tools"]
@@ -87,11 +87,7 @@ async fn health_and_metrics_can_use_separate_ports() {
     for (address, tls) in [(&plaintext_address, None), (&tls_address, Some(config))] {
         eventually("the metrics port responds", TIMEOUT, || async {
             let health = http_get(address, "/health", tls.clone()).await;
-            if health.contains("{\"health\":\"true\",\"reason\":\"\"}") {
-                Ok(())
-            } else {
-                Err(health)
-            }
+            ensure(health.contains("{\"health\":\"true\",\"reason\":\"\"}"), health)
         })
         .await;
         let version_response = http_get(address, "/version", tls.clone()).await;
