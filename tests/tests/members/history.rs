@@ -248,7 +248,7 @@ impl ArchiveFixture {
     }
 
     async fn revoke(&self, id: i64) {
-        self.client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
+        support::revoke(&self.client, id).await;
     }
 
     pub async fn delete_prefix(&self, prefix: &str) -> i64 {

@@ -23,7 +23,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::support::{
-    compact, delete, ensure, grant, put_txn, restart_with_flag, retry, watch_requests,
+    compact, delete, ensure, grant, put_txn, restart_with_flag, retry, revoke, watch_requests,
 };
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -41,8 +41,11 @@ fn ctl_command() -> Command {
 
 /// Starts a single-member cluster that mirrors `source`.
 async fn start_mirror(source: &Member) -> Cluster {
-    let flag = format!("--mirror-endpoints={}", source.endpoint());
-    Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await
+    start_mirror_of(&source.endpoint()).await
+}
+
+async fn start_mirror_of(endpoints: &str) -> Cluster {
+    Cluster::start_with(Binary::MetaStore, 1, &[&format!("--mirror-endpoints={endpoints}")]).await
 }
 
 async fn start_three_member_mirror(source: &Member) -> Cluster {
@@ -107,6 +110,14 @@ async fn leases(client: &Client) -> Vec<i64> {
     ids
 }
 
+async fn wait_for_leases(reason: &str, client: &Client, expected: &[i64]) {
+    eventually(reason, MIRROR_TIMEOUT, || async {
+        let actual = leases(client).await;
+        ensure(actual == expected, format!("{actual:?}"))
+    })
+    .await;
+}
+
 /// Waits until the mirror has the source's history, up to its latest revision, and the same leases.
 async fn assert_in_sync(source: &Client, mirror: &Client) {
     // Pass an explicit revision, because etcd 3.5 does not report which revision it hashed.
@@ -156,8 +167,7 @@ async fn a_mirror_stays_in_sync_through_restarts_on_both_sides() {
         load.wait_for_progress(200, "the load runs").await;
         grant(&etcd, 8, 600).await;
         put_with_lease(&etcd, "leased", 8).await;
-        let revoke = pb::LeaseRevokeRequest { id: 7 };
-        etcd.lease.clone().lease_revoke(revoke).await.unwrap();
+        revoke(&etcd, 7).await;
         let leader = cluster.leader().await;
         cluster.members[leader].kill();
         load.wait_for_progress(200, "the load continues").await;
@@ -446,13 +456,7 @@ async fn users_and_permissions_are_mirrored() {
         assert_eq!(on_mirror(&[root, "user", "add", "bob:bean"]), (true, String::new()));
         on_source(&[root, "user", "grant-role", "bob", "fruit"]);
         let bob = "--user=bob:bean";
-        eventually("bob may write", MIRROR_TIMEOUT, || async {
-            match on_mirror(&[bob, "put", "fruit/fig", "1"]) {
-                (true, _) => Ok(()),
-                (false, text) => Err(text),
-            }
-        })
-        .await;
+        retry_ctl(&cluster, &[bob, "put", "fruit/fig", "1"]).await;
         on_source(&[bob, "get", "fruit/fig"]);
         on_source(&[root, "user", "revoke-role", "bob", "fruit"]);
         eventually("bob may no longer write", MIRROR_TIMEOUT, || async {
@@ -481,13 +485,7 @@ async fn users_and_permissions_are_mirrored() {
             }
         })
         .await;
-        eventually("the cutover succeeds", MIRROR_TIMEOUT, || async {
-            match on_mirror(&[root, "cutover"]) {
-                (true, _) => Ok(()),
-                (false, text) => Err(text),
-            }
-        })
-        .await;
+        retry_ctl(&cluster, &[root, "cutover"]).await;
         drop(source);
         assert_eq!(on_mirror(&[bob, "put", "fruit/fig", "2"]), (true, String::new()));
         assert!(!on_mirror(&[bob, "put", "meat", "2"]).0);
@@ -689,8 +687,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         let client = cluster.members[0].client();
         grant(&client, 8, 600).await;
         put_with_lease(&client, "leased later", 8).await;
-        let revoke = pb::LeaseRevokeRequest { id: 7 };
-        client.lease.clone().lease_revoke(revoke).await.unwrap();
+        revoke(&client, 7).await;
 
         let source = roll_back(&cluster, source).await;
         let etcd = source.client();
@@ -704,13 +701,7 @@ async fn a_rollback_under_load_makes_a_new_etcd_authoritative() {
         assert_eq!(leases(&etcd).await, [5, 8]);
         keep_renewing.store(false, Ordering::Relaxed);
         keep_alive.join().unwrap();
-        eventually("the lease expires without renewals", MIRROR_TIMEOUT, || async {
-            match leases(&etcd).await {
-                lease_ids if lease_ids == [8] => Ok(()),
-                lease_ids => Err(format!("{lease_ids:?}")),
-            }
-        })
-        .await;
+        wait_for_leases("the lease expires without renewals", &etcd, &[8]).await;
 
         assert_ctl_succeeds(&cluster, &["cutover"]);
         drop(source);
@@ -744,8 +735,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         restart_with_flag(member, &flag).await;
         let client = member.client();
         client.put("key", "value").await.unwrap();
-        let revoke = pb::LeaseRevokeRequest { id: 6 };
-        client.lease.clone().lease_revoke(revoke).await.unwrap();
+        revoke(&client, 6).await;
         wait_for_expiry(&client, "short").await;
         compact(&client, revision).await;
         let source = roll_back(&cluster, source).await;
@@ -759,13 +749,7 @@ async fn a_rollback_copies_missing_changes_and_rejects_a_former_source() {
         assert_in_sync(&etcd, &client).await;
         assert_ctl_succeeds(&cluster, &["cutover"]);
         grant(&client, 10, 2).await;
-        eventually("MetaStore expires leases again", MIRROR_TIMEOUT, || async {
-            match leases(&client).await {
-                lease_ids if lease_ids == [7] => Ok(()),
-                lease_ids => Err(format!("{lease_ids:?}")),
-            }
-        })
-        .await;
+        wait_for_leases("MetaStore expires leases again", &client, &[7]).await;
         // A rollback to the former source is rejected: its clients may have seen stale data.
         assert_ctl_fails(&cluster, &["rollback"], "has an alarm");
         client.put("still", "here").await.unwrap();

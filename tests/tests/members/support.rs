@@ -155,6 +155,10 @@ pub async fn grant(client: &Client, id: i64, ttl: i64) -> pb::LeaseGrantResponse
     client.lease.clone().lease_grant(pb::LeaseGrantRequest { id, ttl }).await.unwrap().into_inner()
 }
 
+pub async fn revoke(client: &Client, id: i64) {
+    client.lease.clone().lease_revoke(pb::LeaseRevokeRequest { id }).await.unwrap();
+}
+
 /// Returns a transaction that puts these keys with empty values.
 pub fn put_txn(keys: impl Iterator<Item = String>, lease: i64) -> pb::TxnRequest {
     let puts = keys.map(|key| {

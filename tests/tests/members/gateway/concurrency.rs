@@ -17,7 +17,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::support::grant;
+use crate::support::{grant, revoke};
 
 /// Timeout for operations that take milliseconds.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -54,8 +54,7 @@ impl Clients {
     }
 
     async fn revoke(&self, id: i64) {
-        let request = pb::LeaseRevokeRequest { id };
-        self.client.lease.clone().lease_revoke(request).await.unwrap();
+        revoke(&self.client, id).await;
     }
 
     async fn lock(&self, name: &[u8], lease: i64) -> Result<(String, i64), Status> {

@@ -69,10 +69,21 @@ async fn a_mirror_that_missed_compacted_revisions_forwards_no_write() {
     .await;
 }
 
-/// Copies a data directory, to simulate restoring a backup: same cluster ID, older data.
-fn copy_dir(from: &Path, to: &Path) {
-    let cp_status = Command::new("cp").arg("-a").args([from, to]).status();
+/// Stops a member, copies its data directory, and restarts it.
+async fn back_up(member: &mut Member) {
+    member.terminate().await;
+    let backup = member.data_dir().with_file_name("backup");
+    let cp_status = Command::new("cp").arg("-a").arg(member.data_dir()).arg(backup).status();
     assert!(cp_status.unwrap().success());
+    member.restart().await;
+}
+
+/// Restarts a member on the copy that [`back_up`] made: same cluster ID, older data.
+async fn restore_backup(member: &mut Member) {
+    member.terminate().await;
+    std::fs::remove_dir_all(member.data_dir()).unwrap();
+    std::fs::rename(member.data_dir().with_file_name("backup"), member.data_dir()).unwrap();
+    member.restart().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -81,11 +92,7 @@ async fn a_restored_source_is_detected() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         source.client().put("old", "value").await.unwrap();
-        source.terminate().await;
-        let data_dir = source.data_dir().to_owned();
-        let backup = data_dir.with_file_name("backup");
-        copy_dir(&data_dir, &backup);
-        source.restart().await;
+        back_up(&mut source).await;
         // One mirror sees the revision go backwards. The other is paused until the restored source has passed the
         // pre-restore revision.
         let running_mirror = start_mirror(&source).await;
@@ -97,10 +104,7 @@ async fn a_restored_source_is_detected() {
         assert_in_sync(&source.client(), &paused_mirror.members[0].client()).await;
 
         paused_mirror.members[0].pause();
-        source.terminate().await;
-        std::fs::remove_dir_all(&data_dir).unwrap();
-        copy_dir(&backup, &data_dir);
-        source.restart().await;
+        restore_backup(&mut source).await;
         let etcd = source.client();
         assert_rejects_writes(&running_mirror.members[0].client(), &etcd, "was restored").await;
         for number in 0..20 {
@@ -173,8 +177,7 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Member::start(Binary::Etcd).await;
         let hole = black_hole().await;
-        let mirror_flag = format!("--mirror-endpoints={},http://{}", source.endpoint(), hole.0);
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let cluster = start_mirror_of(&format!("{},http://{}", source.endpoint(), hole.0)).await;
         let client = cluster.members[0].client();
         let started = Instant::now();
         let mut slow_writes = 0;
@@ -200,8 +203,7 @@ async fn writes_succeed_with_an_unreachable_or_slow_source_endpoint() {
 async fn a_paused_etcd_member_delays_writes_only_briefly() {
     with_test_timeout(TEST_TIMEOUT, async {
         let mut source = Cluster::start(Binary::Etcd, 3).await;
-        let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let cluster = start_mirror_of(&source.endpoints().join(",")).await;
         let client = cluster.members[0].client();
         client.put("key", "value").await.unwrap();
         // One of these members is serving the mirror's watch.
@@ -362,8 +364,7 @@ async fn writes_continue_while_an_etcd_member_is_hashing() {
             slow_proxy(&source, &delayed_frames).await,
             slow_proxy(&source, &delayed_frames).await,
         ];
-        let mirror_flag = format!("--mirror-endpoints={}", endpoints.join(","));
-        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let mut cluster = start_mirror_of(&endpoints.join(",")).await;
         cluster.add_member(false).await;
         let dry_run = spawn_ctl(cluster.endpoints().join(","), &["cutover", "--dry-run"]);
         while !dry_run.is_finished() {
@@ -409,8 +410,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
             put.unwrap();
         }
         let relay = Relay::start(&source.address(), Link::default());
-        let mirror_flag = format!("--mirror-endpoints=http://{}", relay.address());
-        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let mut cluster = start_mirror_of(&format!("http://{}", relay.address())).await;
         let member = &mut cluster.members[0];
         let file = member.data_dir().join("member/source.db");
         assert!(!file.exists());
@@ -442,8 +442,7 @@ async fn an_interrupted_user_sync_leaves_no_file_behind() {
 async fn cutover_from_three_members_to_one_is_rejected() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Cluster::start(Binary::MetaStore, 3).await;
-        let mirror_flag = format!("--mirror-endpoints={}", source.endpoints().join(","));
-        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let mut cluster = start_mirror_of(&source.endpoints().join(",")).await;
         assert_ctl_fails(&cluster, &["cutover"], "add members first");
         for _ in 1..3 {
             cluster.add_member(false).await;
@@ -527,9 +526,7 @@ async fn only_one_of_several_concurrent_cutovers_succeeds() {
 async fn an_interrupted_user_add_reports_an_unknown_outcome() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::MetaStore).await;
-        let mirror_flag =
-            format!("--mirror-endpoints={}", slow_proxy(&source, &Arc::default()).await);
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let cluster = start_mirror_of(&slow_proxy(&source, &Arc::default()).await).await;
         assert_ctl_fails(
             &cluster,
             &["user", "add", "alice:apple"],
@@ -550,8 +547,8 @@ async fn a_large_value_is_mirrored_over_a_slow_link() {
         let relays =
             [(); 2].map(|()| Relay::start(&source.address(), Link::with_bandwidth(100_000)));
         let [first_relay, second_relay] = relays.each_ref().map(Relay::address);
-        let mirror_flag = format!("--mirror-endpoints=http://{first_relay},http://{second_relay}");
-        let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let mut cluster =
+            start_mirror_of(&format!("http://{first_relay},http://{second_relay}")).await;
         let (etcd, mirror) = (source.client(), &mut cluster.members[0]);
         etcd.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror.client()).await;
@@ -570,8 +567,7 @@ async fn forwarded_writes_succeed_over_a_slow_link() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
         let relay = Relay::start(&source.address(), Link::with_bandwidth(100_000));
-        let mirror_flag = format!("--mirror-endpoints=http://{}", relay.address());
-        let cluster = Cluster::start_with(Binary::MetaStore, 1, &[&mirror_flag]).await;
+        let cluster = start_mirror_of(&format!("http://{}", relay.address())).await;
         let (etcd, mirror) = (source.client(), cluster.members[0].client());
         mirror.put("large", vec![7; 1_200_000]).await.unwrap();
         assert_in_sync(&etcd, &mirror).await;
@@ -589,20 +585,13 @@ async fn an_etcd_restore_that_only_undoes_a_deletion_is_detected() {
         for (should_compact, reason) in [(false, "was restored"), (true, "has compacted")] {
             let mut source = Member::start(Binary::Etcd).await;
             source.client().put("old", "value").await.unwrap();
-            source.terminate().await;
-            let data_dir = source.data_dir().to_owned();
-            let backup = data_dir.with_file_name("backup");
-            copy_dir(&data_dir, &backup);
-            source.restart().await;
+            back_up(&mut source).await;
             let mut cluster = start_mirror(&source).await;
             let mirror = &mut cluster.members[0];
             delete(&mirror.client(), "old", "").await;
 
             mirror.terminate().await;
-            source.terminate().await;
-            std::fs::remove_dir_all(&data_dir).unwrap();
-            copy_dir(&backup, &data_dir);
-            source.restart().await;
+            restore_backup(&mut source).await;
             let etcd = source.client();
             etcd.put("instead", "value").await.unwrap();
             let next_revision = etcd.put("next", "value").await.unwrap();

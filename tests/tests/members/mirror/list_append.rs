@@ -17,8 +17,7 @@ async fn a_live_migration_applies_each_write_once_while_leaders_fail() {
 
 async fn migrate_and_roll_back() {
     let mut etcd = Cluster::start(Binary::Etcd, 3).await;
-    let flag = format!("--mirror-endpoints={}", etcd.endpoints().join(","));
-    let mut cluster = Cluster::start_with(Binary::MetaStore, 1, &[&flag]).await;
+    let mut cluster = start_mirror_of(&etcd.endpoints().join(",")).await;
     for _ in 1..3 {
         cluster.add_member(false).await;
     }
