@@ -55,6 +55,10 @@ fn run(binary: &Path, arguments: &[&str]) -> String {
     output.stdout
 }
 
+fn run_json(binary: &Path, arguments: &[&str]) -> serde_json::Value {
+    serde_json::from_str(&run(binary, arguments)).unwrap()
+}
+
 fn to_str(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
@@ -115,6 +119,15 @@ fn restore(binary: &Path, file: &Path, builder: &MemberBuilder, dir: &Path, extr
     run(binary, &arguments);
 }
 
+/// Restores a snapshot with the server's own tool into a new directory next to `file`, and starts a member on it.
+async fn start_restored(binary: Binary, file: &Path, restore_flags: &[&str]) -> Member {
+    let utility = if binary == Binary::Etcd { tool("etcdutl") } else { metastoreutl() };
+    let builder = MemberBuilder::new(binary);
+    let data_dir = file.with_file_name(format!("restored-{}", rand::random::<u32>()));
+    restore(&utility, file, &builder, &data_dir, restore_flags);
+    builder.data_dir(&data_dir).start().await
+}
+
 /// A summary of a store's contents, for comparison.
 #[derive(Debug, PartialEq)]
 struct StoreSummary {
@@ -162,15 +175,11 @@ async fn etcd_starts_from_our_snapshot_with_equal_data() {
             let (file, expected) = fill_and_save(&ours, &dir).await;
 
             let status =
-                run(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
-            let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+                run_json(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
             assert_eq!(status["revision"], expected.revision, "{engine}: {status}");
             assert_eq!(status["version"], "3.7.0", "{engine}: {status}");
 
-            let builder = MemberBuilder::new(Binary::Etcd);
-            let data_dir = dir.path("etcd");
-            restore(&tool("etcdutl"), &file, &builder, &data_dir, &[]);
-            let etcd = builder.data_dir(&data_dir).start().await;
+            let etcd = start_restored(Binary::Etcd, &file, &[]).await;
             assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
             etcd.client().put("after", "restore").await.unwrap();
             ours.assert_log_is_clean();
@@ -217,10 +226,7 @@ async fn an_empty_store_can_be_saved_and_restored() {
             let expected = StoreSummary::fetch(&ours.client()).await;
             let file = dir.path("ours.db");
             save(&ours, &file);
-            let builder = MemberBuilder::new(Binary::Etcd);
-            let data_dir = dir.path("etcd");
-            restore(&tool("etcdutl"), &file, &builder, &data_dir, &[]);
-            let etcd = builder.data_dir(&data_dir).start().await;
+            let etcd = start_restored(Binary::Etcd, &file, &[]).await;
             assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected, "{engine}");
         }
     })

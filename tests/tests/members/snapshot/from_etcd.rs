@@ -8,8 +8,8 @@ use metastore_tests::member::free_port;
 use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
 
 use super::{
-    ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, to_str,
-    try_run, with_test_timeout,
+    ENGINES, StoreSummary, TestDir, contents, fill_and_save, metastoreutl, restore, run, run_json,
+    to_str, try_run, with_test_timeout,
 };
 use crate::support::{peers, start_members};
 
@@ -213,26 +213,20 @@ async fn migrate_copies_a_stopped_etcd_member() {
         let mut etcd = filled_etcd().await;
         let expected = StoreSummary::fetch(&etcd.client()).await;
         etcd.terminate().await;
-        let report = run(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
-        let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+        let report = run_json(&metastoreutl(), &["inspect", to_str(etcd.data_dir())]);
         assert_eq!(report["kind"], "etcd data directory");
         assert_eq!(report["revision"], expected.revision);
         assert_eq!(report["index"], report["appliedIndex"]);
-        let data = dir.path("ours");
-        run(
-            &metastoreutl(),
-            &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
-        );
+        let (source, data) = (etcd.data_dir().to_owned(), dir.path("ours"));
+        let migrate = ["migrate", "--from-etcd", to_str(&source), "--data-dir", to_str(&data)];
+        run(&metastoreutl(), &migrate);
         let ours = metastore_with_data_dir(etcd.builder().clone(), &data, "rocksdb").start().await;
         assert_eq!(StoreSummary::fetch(&ours.client()).await, expected);
         drop(ours);
         // The source is unchanged.
         etcd.restart().await;
         assert_eq!(StoreSummary::fetch(&etcd.client()).await, expected);
-        let second_run = try_run(
-            &metastoreutl(),
-            &["migrate", "--from-etcd", to_str(etcd.data_dir()), "--data-dir", to_str(&data)],
-        );
+        let second_run = try_run(&metastoreutl(), &migrate);
         assert!(!second_run.success);
         assert!(second_run.stderr.contains("not empty"), "{}", second_run.stderr);
     })

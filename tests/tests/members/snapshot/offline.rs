@@ -6,8 +6,8 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, MemberBuilder};
 
 use super::{
-    ENGINES, StoreSummary, TestDir, fill_and_save, metastoreutl, restore, run, start_metastore,
-    to_str, try_run, with_test_timeout,
+    ENGINES, StoreSummary, TestDir, fill_and_save, metastoreutl, restore, run, run_json,
+    start_metastore, start_restored, to_str, try_run, with_test_timeout,
 };
 use crate::support::{compact, delete};
 
@@ -32,8 +32,7 @@ async fn status_and_hash_output_matches_etcdutl() {
             std::fs::copy(&file, &copy).unwrap();
             assert_same_output(&["hashkv", to_str(&copy), "-w", format]);
         }
-        let hash = run(&metastoreutl(), &["hashkv", to_str(&file), "-w", "json"]);
-        let hash: serde_json::Value = serde_json::from_str(&hash).unwrap();
+        let hash = run_json(&metastoreutl(), &["hashkv", to_str(&file), "-w", "json"]);
         assert_eq!(hash["hash"], expected.hash);
         assert_eq!(hash["hashRevision"], expected.revision);
         for format in ["protobuf", "nonsense"] {
@@ -56,10 +55,7 @@ async fn bump_revision_matches_etcdutl() {
         let (file, before) = fill_and_save(&ours, &dir).await;
         let bump = ["--bump-revision=1000", "--mark-compacted"];
 
-        let builder = MemberBuilder::new(Binary::Etcd);
-        let data = dir.path("etcd");
-        restore(&tool("etcdutl"), &file, &builder, &data, &bump);
-        let etcd = builder.data_dir(&data).start().await;
+        let etcd = start_restored(Binary::Etcd, &file, &bump).await;
         let expected = StoreSummary::fetch(&etcd.client()).await;
         assert_eq!(expected.revision, before.revision + 1000);
         for engine in ENGINES {
@@ -125,8 +121,7 @@ async fn inspect_and_verify_work_on_stopped_members() {
             let (file, _) = fill_and_save(&ours, &dir).await;
             let header = ours.client().status().await.unwrap().header.unwrap();
             ours.terminate().await;
-            let report = run(&metastoreutl(), &["inspect", to_str(ours.data_dir())]);
-            let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+            let report = run_json(&metastoreutl(), &["inspect", to_str(ours.data_dir())]);
             assert_eq!(report["memberId"], format!("{:x}", header.member_id));
             assert_eq!(report["clusterId"], format!("{:x}", header.cluster_id));
             assert_eq!(report["term"], header.raft_term);

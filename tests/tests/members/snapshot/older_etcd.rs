@@ -13,7 +13,10 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 use serde_json::Value;
 
-use super::{ENGINES, TestDir, metastoreutl, restore, run, to_str, try_run, with_test_timeout};
+use super::{
+    ENGINES, TestDir, metastoreutl, run, run_json, start_restored, to_str, try_run,
+    with_test_timeout,
+};
 use crate::support::{retry, start_members};
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -308,16 +311,12 @@ async fn promoted_members_are_voters_even_if_etcds_snapshot_marks_them_as_learne
     with_test_timeout(async {
         let fixture = Fixture::open("lifecycle-3.5", "rocksdb").await;
         let file = fixture.dir.path("snapshot.db");
-        let report = run(&metastoreutl(), &["inspect", to_str(&file)]);
-        let report: Value = serde_json::from_str(&report).unwrap();
+        let report = run_json(&metastoreutl(), &["inspect", to_str(&file)]);
         let members = report["members"].as_array().unwrap();
         assert_eq!(members.len(), 3, "{report}");
         assert!(members.iter().all(|member| member["isLearner"] == false), "{report}");
 
-        let builder = MemberBuilder::new(Binary::MetaStore);
-        let data = fixture.dir.path("restored");
-        restore(&metastoreutl(), &file, &builder, &data, &[]);
-        let restored = builder.data_dir(&data).start().await;
+        let restored = start_restored(Binary::MetaStore, &file, &[]).await;
         let (pair, _) = restored.client().get("key/1").await.unwrap();
         assert_eq!(&pair.unwrap().value[..], b"second 1");
         let restored_members = list_members(&restored.client()).await.unwrap();

@@ -5,7 +5,7 @@ use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Cluster, Member};
 use std::time::Duration;
 
-use super::{TestDir, contents, run, save, start_metastore, to_str, with_test_timeout};
+use super::{TestDir, contents, run_json, save, start_metastore, to_str, with_test_timeout};
 
 const CHUNK_BYTES: usize = 32 * 1024;
 const DIGEST_BYTES: usize = 32;
@@ -61,8 +61,8 @@ async fn a_member_serves_a_snapshot_without_a_quorum() {
         cluster.members[2].kill();
         let file = dir.path("no-quorum.db");
         save(&cluster.members[0], &file);
-        let status = run(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
-        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        let status =
+            run_json(&tool("etcdutl"), &["snapshot", "status", to_str(&file), "-w", "json"]);
         assert_eq!(status["revision"], revision);
     })
     .await;

@@ -5,7 +5,7 @@ use std::path::Path;
 use metastore_tests::binaries::tool;
 use metastore_tests::{Binary, Member, MemberBuilder};
 
-use super::{ENGINES, TestDir, metastoreutl, restore, try_run, with_test_timeout};
+use super::{ENGINES, TestDir, restore, start_restored, try_run, with_test_timeout};
 
 struct Etcdctl<'a> {
     member: &'a Member,
@@ -103,10 +103,7 @@ async fn users_and_roles_survive_migration_from_and_to_etcd() {
 
             let our_snapshot = dir.path("ours.db");
             save(&ours, &our_snapshot);
-            let builder = MemberBuilder::new(Binary::Etcd);
-            let data = dir.path(&format!("etcd-{engine}"));
-            restore(&tool("etcdutl"), &our_snapshot, &builder, &data, &[]);
-            let restored_etcd = builder.data_dir(&data).start().await;
+            let restored_etcd = start_restored(Binary::Etcd, &our_snapshot, &[]).await;
             assert_eq!(describe_auth(&restored_etcd), expected, "{engine}");
         }
     })
@@ -122,10 +119,7 @@ async fn a_restore_can_disable_auth() {
         set_up_auth(&original);
         let file = dir.path("backup.db");
         save(&original, &file);
-        let builder = MemberBuilder::new(Binary::MetaStore);
-        let data = dir.path("restored");
-        restore(&metastoreutl(), &file, &builder, &data, &["--disable-auth"]);
-        let restored = builder.data_dir(&data).start().await;
+        let restored = start_restored(Binary::MetaStore, &file, &["--disable-auth"]).await;
         let etcdctl = Etcdctl { member: &restored, user: None };
         assert_eq!(etcdctl.run(&["get", "y"]), "y\nhidden\n");
         assert_eq!(etcdctl.run(&["user", "list"]), "alice\ncertificate\nroot\n");
@@ -149,10 +143,7 @@ async fn a_restore_can_reset_the_root_password() {
             }
             let file = dir.path(&format!("backup-{has_users}.db"));
             save(&original, &file);
-            let builder = MemberBuilder::new(Binary::MetaStore);
-            let data = dir.path(&format!("restored-{has_users}"));
-            restore(&metastoreutl(), &file, &builder, &data, &[&flag]);
-            let restored = builder.data_dir(&data).start().await;
+            let restored = start_restored(Binary::MetaStore, &file, &[&flag]).await;
             let user = Some("root:another");
             let etcdctl = Etcdctl { member: &restored, user };
             let users = if has_users { "alice\ncertificate\nroot\n" } else { "root\n" };
