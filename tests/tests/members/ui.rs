@@ -3,7 +3,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use fantoccini::actions::{InputSource, KeyAction, KeyActions};
@@ -27,7 +27,7 @@ use crate::process::disk::SmallDisk;
 use crate::process::self_healing::corrupt_member;
 
 use crate::history::ArchiveFixture;
-use crate::support::{compact, delete, retry, start_with_flags, wait_for_log};
+use crate::support::{KillOnDrop, compact, delete, retry, start_with_flags, wait_for_log};
 
 /// A browser needs seconds to start on a busy machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(120);
@@ -49,7 +49,8 @@ async fn run_browser_test(timeout: Duration, test: impl Future<Output = ()>) {
 struct Page {
     client: Client,
     address: String,
-    driver: Child,
+    /// chromedriver.
+    _driver: KillOnDrop,
     downloads: TempDir,
 }
 
@@ -74,6 +75,7 @@ impl Page {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
+            .map(KillOnDrop)
             .unwrap();
         let downloads = tempfile::tempdir().unwrap();
         let mut arguments = vec![
@@ -104,7 +106,7 @@ impl Page {
             builder.connect(&url).await.map_err(|error| error.to_string())
         })
         .await;
-        let page = Self { client, address: address.to_owned(), driver, downloads };
+        let page = Self { client, address: address.to_owned(), _driver: driver, downloads };
         page.navigate("").await;
         page
     }
@@ -183,6 +185,16 @@ impl Page {
         .await;
     }
 
+    async fn wait_for_element(&self, css: &str) {
+        let wait = self.client.wait().at_most(scaled_timeout(PAGE_TIMEOUT));
+        wait.for_element(Locator::Css(css)).await.unwrap();
+    }
+
+    async fn wait_for_count(&self, css: &str, count: usize) {
+        let script = format!("return document.querySelectorAll('{css}').length");
+        self.wait_for_result(&script, json!(count)).await;
+    }
+
     /// Fills in the open dialog, and clicks its primary button.
     async fn submit(&self, fields: &[(&str, &str)]) {
         for (name, text) in fields {
@@ -246,17 +258,8 @@ impl Page {
         std::fs::write(dir.join(format!("{name}.png")), screenshot).unwrap();
     }
 
-    async fn close(mut self) {
-        let _ = self.client.clone().close().await;
-        let _ = self.driver.kill();
-        let _ = self.driver.wait();
-    }
-}
-
-impl Drop for Page {
-    fn drop(&mut self) {
-        // The browser exits together with chromedriver.
-        let _ = self.driver.kill();
+    async fn close(self) {
+        let _ = self.client.close().await;
     }
 }
 
@@ -499,8 +502,7 @@ async fn a_nospace_alarm_is_resolved_by_compacting_and_disarming() {
         page.click("Overview").await;
         page.wait_for_text("All is well.").await;
 
-        let mut maintenance =
-            pb::maintenance_client::MaintenanceClient::new(client.channel.clone());
+        let mut maintenance = client.maintenance.clone();
         let corrupt_alarm = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
             member_id: member.client().status().await.unwrap().header.unwrap().member_id,
@@ -703,18 +705,15 @@ async fn a_follower_runs_maintenance_on_other_members() {
 
 /// Grants the lease unless it exists, and writes a key attached to it.
 async fn put_with_lease(member: &Member, key: &str, value: &str, lease: i64) {
-    let client = member.client();
-    let mut leases = pb::lease_client::LeaseClient::new(client.channel.clone());
-    let grant = pb::LeaseGrantRequest { ttl: 600, id: lease };
-    let _ = leases.lease_grant(grant).await;
+    let mut client = member.client();
+    let _ = client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 600, id: lease }).await;
     let put = pb::PutRequest {
         key: key.to_owned().into(),
         value: value.to_owned().into(),
         lease,
         ..pb::PutRequest::default()
     };
-    let mut kv = client.kv;
-    kv.put(put).await.unwrap();
+    client.kv.put(put).await.unwrap();
 }
 
 /// A script that returns whether the user can leave the page without a warning.
@@ -752,14 +751,12 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
         page.click_on(Locator::Css("li:last-child summary")).await;
         // An expanded history entry stays expanded when the key changes.
         put_with_lease(&member, "/app/colour", "red\nviolet", 0xdef).await;
-        let version_count = "return document.querySelectorAll('details').length";
-        page.wait_for_result(version_count, json!(3)).await;
+        page.wait_for_count("details", 3).await;
         page.click_on(Locator::Css(".history li:last-child button")).await;
         page.wait_for_text("This version had lease abc. The key keeps lease def.")
             .await;
         page.submit(&[]).await;
-        let shows_value = "return Boolean(document.querySelector('#edit'))";
-        page.wait_for_result(shows_value, json!(true)).await;
+        page.wait_for_element("#edit").await;
         page.wait_for_text("red\ngreen").await;
         let (found, _) = client.get("/app/colour").await.unwrap();
         assert_eq!(found.unwrap().lease, 0xdef);
@@ -831,16 +828,16 @@ async fn a_key_can_be_browsed_edited_and_diffed() {
             client.put("counter", number.to_string()).await.unwrap();
         }
         page.navigate("#/keys?key=counter&show=history").await;
-        page.wait_for_result(version_count, json!(12)).await;
+        page.wait_for_count("details", 12).await;
         page.click("Show older versions").await;
-        page.wait_for_result(version_count, json!(15)).await;
+        page.wait_for_count("details", 15).await;
 
         // An unchanged key is not re-rendered, even if its mod revision is below the compact revision.
         let (_, revision) = client.get("/app/colour").await.unwrap();
         compact(&client, revision).await;
         page.fill("[type=search]", "/app/many/00").await;
         page.click_list_item("/app/many/000").await;
-        page.wait_for_result(shows_value, json!(true)).await;
+        page.wait_for_element("#edit").await;
         page.run_script("document.querySelector('#edit').isMarked = true")
             .await;
         client.put("/app/many/001x", "x").await.unwrap();
@@ -1195,7 +1192,7 @@ async fn arrow_keys_select_a_member_and_a_time_in_the_plots() {
             page.wait_for_result(selection, json!([format!("m{member}"), member])).await;
         }
         page.press_key(Key::Left).await;
-        page.wait_for_result("return document.querySelectorAll('line.now').length", json!(5)).await;
+        page.wait_for_count("line.now", 5).await;
         page.press_key(Key::Escape).await;
         page.wait_for_text("Last minute").await;
         page.close().await;
@@ -1214,11 +1211,7 @@ async fn prefixes_and_keys_are_selected_with_the_keyboard() {
         let page = Page::open(&member.endpoint()).await;
         page.wait_for_text("All is well.").await;
         page.type_shortcut("gk").await;
-        page.wait_for_result(
-            "return document.querySelectorAll('[role=treeitem]').length",
-            json!(2),
-        )
-        .await;
+        page.wait_for_count("[role=treeitem]", 2).await;
         let focused_id = "return document.activeElement.id";
         // Tab past the three column headers to reach the tree.
         for key in [Key::Tab, Key::Tab, Key::Tab, Key::Tab, Key::Down, Key::Right] {
@@ -1283,11 +1276,7 @@ async fn archiver_lag_archived_versions_and_undo_are_shown() {
 
         page.navigate("#/keys?key=app/colour").await;
         page.wait_for_text("This key has been deleted.").await;
-        page.wait_for_result(
-            "return document.querySelectorAll('ol.history > li').length",
-            3.into(),
-        )
-        .await;
+        page.wait_for_count("ol.history > li", 3).await;
         page.click("Undo").await;
         page.wait_for_text("app/colour was deleted at").await;
         page.assert_accessible().await;
@@ -1345,15 +1334,9 @@ async fn users_log_in_and_see_only_permitted_keys() {
         let client = member.client();
         put_with_lease(&member, "secret", "hidden", 0xabc).await;
         let mut auth = pb::auth_client::AuthClient::new(client.channel.clone());
-        let add = |name: &str| pb::AuthUserAddRequest {
-            name: name.into(),
-            password: "pass".into(),
-            ..pb::AuthUserAddRequest::default()
-        };
-        auth.user_add(add("root")).await.unwrap();
-        auth.user_add(add("guest")).await.unwrap();
-        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-        auth.user_grant_role(grant).await.unwrap();
+        let (name, password) = ("guest".to_owned(), "pass".to_owned());
+        let guest = pb::AuthUserAddRequest { name, password, ..Default::default() };
+        auth.user_add(guest).await.unwrap();
         client.put("own/key", "mine").await.unwrap();
         let role = pb::AuthRoleAddRequest { name: "own".into() };
         auth.role_add(role).await.unwrap();
@@ -1373,7 +1356,7 @@ async fn users_log_in_and_see_only_permitted_keys() {
         client.put("single", "only this one").await.unwrap();
         let grant = pb::AuthUserGrantRoleRequest { user: "guest".into(), role: "own".into() };
         auth.user_grant_role(grant).await.unwrap();
-        auth.auth_enable(pb::AuthEnableRequest::default()).await.unwrap();
+        enable_auth(&member).await;
         let page = Page::open(&member.endpoint()).await;
         page.navigate("#/keys?key=secret").await;
         for (name, password, expected_text) in [
@@ -1509,12 +1492,7 @@ async fn axe_finds_no_accessibility_violations() {
             for view in VIEWS {
                 page.navigate(&format!("#/{view}")).await;
                 page.client.refresh().await.unwrap();
-                page.client
-                    .wait()
-                    .at_most(scaled_timeout(PAGE_TIMEOUT))
-                    .for_element(Locator::Css("main h1, dialog h2"))
-                    .await
-                    .unwrap();
+                page.wait_for_element("main h1, dialog h2").await;
                 let violations = page.accessibility_violations().await;
                 assert_eq!(violations, json!([]), "{view}, light: {is_light}, narrow: {is_narrow}");
                 let overflows = "return document.documentElement.scrollWidth > innerWidth";
@@ -1550,12 +1528,7 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
         member.client().put("/config/object", object).await.unwrap();
         for view in ["keys?key=/config/object", "leases", "users", "maintenance"] {
             page.navigate(&format!("#/{view}")).await;
-            page.client
-                .wait()
-                .at_most(scaled_timeout(PAGE_TIMEOUT))
-                .for_element(Locator::Css("main h1"))
-                .await
-                .unwrap();
+            page.wait_for_element("main h1").await;
         }
         let total_transfer_size = "return performance.getEntriesByType('resource').filter(({name}) => /\\/ui\\/./.test(name))
             .reduce((sum, {transferSize}) => sum + transferSize, 0)";
@@ -1586,16 +1559,8 @@ async fn take_screenshots_for_the_guide() {
         // Open the latest update of an existing Pod.
         let pod = Locator::Css("tr.changed a[href*='/registry/pods/']");
         page.click_on(pod).await;
-        page.wait_for_result(
-            "return Boolean(document.querySelector('.history .added'))",
-            json!(true),
-        )
-        .await;
-        page.wait_for_result(
-            "return Boolean(document.querySelector('[aria-selected=true]'))",
-            json!(true),
-        )
-        .await;
+        page.wait_for_element(".history .added").await;
+        page.wait_for_element("[aria-selected=true]").await;
         // Move the mouse pointer away, so that no row is highlighted.
         page.click("History").await;
         page.screenshot("key").await;
