@@ -365,13 +365,13 @@ async fn etcdctl_auth_output_matches_etcd() {
 }
 
 /// Keeps all field names of a status, but only the values that must be equal in etcd and MetaStore.
-/// The patterns omit the first letter, whose case varies.
 fn normalize_status(text: &str) -> String {
+    let compared = ["version", "revision", "quota", "learner"];
     text.split([',', '\n'])
         .filter(|field| !field.contains("downgradeInfo"))
         .map(|field| match field.split_once(':') {
             Some((name, value))
-                if ["ersion", "evision", "uota", "earner"].iter().any(|f| name.contains(f)) =>
+                if compared.iter().any(|word| name.to_lowercase().contains(word)) =>
             {
                 format!("{name}:{value}\n")
             }
