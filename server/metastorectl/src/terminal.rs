@@ -64,19 +64,14 @@ pub fn read_word() -> String {
     line.split_whitespace().next().unwrap_or("").to_owned()
 }
 
-/// Returns the argument at a position, or else all of stdin.
-///
-/// # Errors
-/// A [`Failure`] if the argument is missing, and stdin is empty.
-pub fn argument_or_stdin(arguments: &[OsString], position: usize) -> Result<Vec<u8>, Failure> {
-    if let Some(argument) = arguments.get(position) {
-        return Ok(argument.clone().into_vec());
+/// Returns the argument, or else all of stdin. `None` if stdin is empty or unreadable.
+pub fn argument_or_stdin(argument: Option<&OsString>) -> Option<Vec<u8>> {
+    if let Some(argument) = argument {
+        return Some(argument.clone().into_vec());
     }
     let mut input = Vec::new();
-    match std::io::stdin().lock().read_to_end(&mut input) {
-        Ok(length) if length > 0 => Ok(input),
-        _ => Err(Failure::bad_args("no available argument and stdin")),
-    }
+    let length = std::io::stdin().lock().read_to_end(&mut input).ok()?;
+    (length > 0).then_some(input)
 }
 
 /// Writes to stdout. Exits quietly on a broken pipe.

@@ -236,7 +236,8 @@ pub(super) fn put_request(arguments: &Arguments) -> Result<pb::PutRequest, Failu
     let value = if ignore_value {
         Vec::new()
     } else {
-        argument_or_stdin(&arguments.positional, 1).map_err(|_| Failure::bad_args(USAGE_ERROR))?
+        argument_or_stdin(arguments.positional.get(1))
+            .ok_or_else(|| Failure::bad_args(USAGE_ERROR))?
     };
     let lease = i64::from_str_radix(arguments.text("lease"), 16).map_err(|error| {
         Failure::bad_args(format!("bad lease ID ({error}), expecting ID in Hex"))
@@ -297,9 +298,7 @@ async fn del(context: Context) -> Result<(), Failure> {
 }
 
 async fn compaction(context: Context) -> Result<(), Failure> {
-    let [revision] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("compaction needs one argument: the revision"));
-    };
+    let revision = context.single_argument("compaction needs one argument: the revision")?;
     let revision = revision.to_string_lossy();
     let revision: i64 =
         revision.parse().map_err(|error| Failure::error(format!("{revision:?}: {error}")))?;

@@ -1,6 +1,5 @@
 //! The `lease` commands.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use metastore_proto::LeaseId;
@@ -49,18 +48,12 @@ pub(super) const COMMANDS: &[Command] = &[
     ),
 ];
 
-fn parse_id(text: &str) -> Result<i64, Failure> {
-    i64::from_str_radix(text, 16).map_err(|error| {
+fn lease_id(context: &Context, subcommand: &str) -> Result<i64, Failure> {
+    let usage_error = format!("lease {subcommand} needs one argument: the lease ID");
+    let text = context.single_argument(&usage_error)?;
+    i64::from_str_radix(&text.to_string_lossy(), 16).map_err(|error| {
         Failure::bad_args(format!("bad lease ID arg ({error}), expecting ID in Hex"))
     })
-}
-
-/// Returns the only argument. It must be a number, so a lossy conversion to UTF-8 does no harm.
-fn single_argument<'a>(context: &'a Context, usage_error: &str) -> Result<Cow<'a, str>, Failure> {
-    match context.arguments.positional.as_slice() {
-        [argument] => Ok(argument.to_string_lossy()),
-        _ => Err(Failure::bad_args(usage_error)),
-    }
 }
 
 fn bad_connection(status: tonic::Status) -> Failure {
@@ -68,7 +61,9 @@ fn bad_connection(status: tonic::Status) -> Failure {
 }
 
 async fn grant(context: Context) -> Result<(), Failure> {
-    let ttl = single_argument(&context, "lease grant needs one argument: the TTL in seconds")?
+    let ttl = context
+        .single_argument("lease grant needs one argument: the TTL in seconds")?
+        .to_string_lossy()
         .parse()
         .map_err(|error| Failure::bad_args(format!("bad TTL ({error})")))?;
     let client = context.client().await?;
@@ -81,8 +76,7 @@ async fn grant(context: Context) -> Result<(), Failure> {
 }
 
 async fn revoke(context: Context) -> Result<(), Failure> {
-    let id =
-        parse_id(&single_argument(&context, "lease revoke needs one argument: the lease ID")?)?;
+    let id = lease_id(&context, "revoke")?;
     let client = context.client().await?;
     let request = pb::LeaseRevokeRequest { id };
     let response =
@@ -93,8 +87,7 @@ async fn revoke(context: Context) -> Result<(), Failure> {
 }
 
 async fn time_to_live(context: Context) -> Result<(), Failure> {
-    let id =
-        parse_id(&single_argument(&context, "lease timetolive needs one argument: the lease ID")?)?;
+    let id = lease_id(&context, "timetolive")?;
     let keys = context.arguments.boolean("keys");
     let client = context.client().await?;
     let request = pb::LeaseTimeToLiveRequest { id, keys };
@@ -115,8 +108,7 @@ async fn list(context: Context) -> Result<(), Failure> {
 }
 
 async fn keep_alive(context: Context) -> Result<(), Failure> {
-    let id =
-        parse_id(&single_argument(&context, "lease keep-alive needs one argument: the lease ID")?)?;
+    let id = lease_id(&context, "keep-alive")?;
     let client = context.client().await?;
     if context.arguments.boolean("once") {
         let response = client.channel.renew_lease(LeaseId(id), client.command_timeout);

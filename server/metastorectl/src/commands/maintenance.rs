@@ -168,9 +168,8 @@ async fn scrub(context: Context) -> Result<(), Failure> {
 }
 
 async fn move_leader(context: Context) -> Result<(), Failure> {
-    let [target] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("move-leader needs one argument: the ID of the new leader"));
-    };
+    let target =
+        context.single_argument("move-leader needs one argument: the ID of the new leader")?;
     let target_id = u64::from_str_radix(&target.to_string_lossy(), 16)
         .map_err(|error| Failure::bad_args(format!("{target:?}: {error}")))?;
     for endpoint in &context.options.endpoints {
@@ -208,9 +207,7 @@ impl Drop for PartialFile {
 }
 
 async fn save_snapshot(context: Context) -> Result<(), Failure> {
-    let [path] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("snapshot save needs one argument: the file"));
-    };
+    let path = context.single_argument("snapshot save needs one argument: the file")?;
     if context.options.endpoints.len() != 1 {
         return Err(Failure::new(
             ExitCode::Interrupted,

@@ -73,11 +73,8 @@ struct Mirror {
 }
 
 async fn make_mirror(context: Context) -> Result<(), Failure> {
-    let [destination] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args(
-            "make-mirror needs one argument: an endpoint of the destination",
-        ));
-    };
+    let destination = context
+        .single_argument("make-mirror needs one argument: an endpoint of the destination")?;
     let destination = text(destination)?;
     let destination_prefix = context.arguments.key("dest-prefix");
     let no_prefix = context.arguments.boolean("no-dest-prefix");

@@ -56,9 +56,7 @@ pub(super) const COMMANDS: &[Command] = &[
 ];
 
 fn member_id(context: &Context) -> Result<u64, Failure> {
-    let [text] = context.arguments.positional.as_slice() else {
-        return Err(Failure::bad_args("the member ID is missing"));
-    };
+    let text = context.single_argument("the member ID is missing")?;
     u64::from_str_radix(&text.to_string_lossy(), 16).map_err(|error| {
         Failure::bad_args(format!("bad member ID arg ({error}), expecting ID in Hex"))
     })

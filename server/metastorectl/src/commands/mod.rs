@@ -16,7 +16,7 @@ mod usage;
 mod watch;
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
 
 use futures::future::BoxFuture;
@@ -192,6 +192,14 @@ impl Context {
     /// Like [`Self::client`], but connects only to `endpoint`.
     pub async fn client_for(&self, endpoint: &str) -> Result<Client, Failure> {
         Client::connect(&self.options.with_endpoint(endpoint)).await
+    }
+
+    /// Returns the only positional argument, or fails with `usage_error`.
+    pub fn single_argument(&self, usage_error: &str) -> Result<&OsStr, Failure> {
+        match self.arguments.positional.as_slice() {
+            [argument] => Ok(argument.as_os_str()),
+            _ => Err(Failure::bad_args(usage_error)),
+        }
     }
 
     /// Returns the number of positional arguments.
