@@ -4,14 +4,14 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use metastore_proto::authpb::{Permission, UserAddOptions};
+use metastore_proto::authpb::{Permission, UserAddOptions, permission};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb as pb;
-use metastore_revision_model::prefix_end;
 
 use super::{Command, Context, command};
 use crate::failure::Failure;
 use crate::flags::{FlagSpec, Kind, boolean_flag, flag, text, text_flag};
+use crate::keys;
 use crate::terminal::{print_line, prompt_new_password, read_word, write_stdout};
 
 const PREFIX_FLAG: FlagSpec = boolean_flag("prefix", "Apply to all keys with the prefix <key>");
@@ -304,19 +304,13 @@ async fn role_grant_permission(context: Context) -> Result<(), Failure> {
     };
     let name = text(name)?;
     let kind = kind.to_string_lossy();
-    let perm_type = match kind.to_uppercase().as_str() {
-        "READ" => 0,
-        "WRITE" => 1,
-        "READWRITE" => 2,
-        _ => {
-            return Err(Failure::bad_args(format!("invalid permission type: {kind}")));
-        }
-    };
+    let perm_type = permission::Type::from_str_name(&kind.to_uppercase())
+        .ok_or_else(|| Failure::bad_args(format!("invalid permission type: {kind}")))?;
     let (key, range_end) = permission_range(&context, start.as_bytes(), rest.first())?;
     let client = context.client().await?;
     let request = pb::AuthRoleGrantPermissionRequest {
         name: name.into(),
-        perm: Some(Permission { perm_type, key, range_end }),
+        perm: Some(Permission { perm_type: perm_type as i32, key, range_end }),
     };
     let response = client.auth().role_grant_permission(request).await?.into_inner();
     context.printer.summary(format!("Role {name} updated"), response.header, &response)
@@ -362,17 +356,9 @@ fn permission_range(
         let end: &[u8] = if prefix || from_key { b"\0" } else { b"" };
         return Ok((Bytes::from_static(b"\0"), Bytes::from_static(end)));
     }
-    let end = match (end, prefix, from_key) {
-        (None, true, _) => prefix_end(key),
-        (None, _, true) => Bytes::from_static(b"\0"),
-        (None, ..) => Bytes::new(),
-        (Some(_), true, _) => {
-            return Err(Failure::bad_args("--prefix takes one key and no range end"));
-        }
-        (Some(_), _, true) => {
-            return Err(Failure::bad_args("--from-key takes one key and no range end"));
-        }
-        (Some(end), ..) => Bytes::copy_from_slice(end.as_bytes()),
-    };
-    Ok((Bytes::copy_from_slice(key), end))
+    if end.is_some() && (prefix || from_key) {
+        let name = if prefix { "prefix" } else { "from-key" };
+        return Err(Failure::bad_args(format!("--{name} takes one key and no range end")));
+    }
+    Ok(keys::range(key, end, prefix, from_key))
 }

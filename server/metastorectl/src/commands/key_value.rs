@@ -125,8 +125,7 @@ pub(super) fn get_request(arguments: &Arguments) -> Result<pb::RangeRequest, Fai
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
-    let (key, range_end) =
-        keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
+    let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
     let (sort_target, sort_order) = parse_sort(arguments.text("sort-by"), arguments.text("order"))?;
     let revision_flag = |name: &str| arguments.number(name).max(0);
     for (low, high) in [("min-create-rev", "max-create-rev"), ("min-mod-rev", "max-mod-rev")] {
@@ -275,8 +274,7 @@ pub(super) fn del_request(arguments: &Arguments) -> Result<pb::DeleteRangeReques
     if end.is_some() && (prefix || from_key) {
         return Err(Failure::bad_args(UNEXPECTED_RANGE_END_ERROR));
     }
-    let (key, range_end) =
-        keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, from_key);
+    let (key, range_end) = keys::range(key.as_bytes(), end, prefix, from_key);
     Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: arguments.boolean("prev-kv") })
 }
 

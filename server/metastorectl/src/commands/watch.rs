@@ -86,8 +86,7 @@ fn parse(arguments: &Arguments, environment_range: &[OsString]) -> Result<WatchA
     if prefix && end.is_some() {
         return Err(Failure::bad_args("--prefix takes one key and no range end"));
     }
-    let (key, range_end) =
-        keys::range(key.as_bytes(), end.map(|end| end.as_bytes()), prefix, false);
+    let (key, range_end) = keys::range(key.as_bytes(), end, prefix, false);
     Ok(WatchArguments {
         create: pb::WatchCreateRequest {
             key,
