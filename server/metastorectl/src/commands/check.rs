@@ -28,6 +28,7 @@ const STDDEV_SECONDS_MAX: f64 = 0.1;
 /// The timeout for deleting, compacting and defragmenting after a check.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
+const LOAD_FLAG: FlagSpec = flag("load", Kind::Text, "s", "Workload size: s, m, l or xl");
 const AUTO_COMPACT_FLAG: FlagSpec =
     boolean_flag("auto-compact", "Compact the history after the check");
 const AUTO_DEFRAG_FLAG: FlagSpec =
@@ -39,7 +40,7 @@ pub(super) const COMMANDS: &[Command] = &[
         "[options]",
         "Write for a minute, and check whether the cluster is fast enough for the load",
         &[
-            flag("load", Kind::Text, "s", "Workload size: s, m, l or xl"),
+            LOAD_FLAG,
             flag(
                 "prefix",
                 Kind::Bytes,
@@ -56,7 +57,7 @@ pub(super) const COMMANDS: &[Command] = &[
         "[options]",
         "Write many keys, and show how much memory the member needs for them",
         &[
-            flag("load", Kind::Text, "s", "Workload size: s, m, l or xl"),
+            LOAD_FLAG,
             flag(
                 "prefix",
                 Kind::Bytes,
@@ -322,21 +323,14 @@ async fn datascale(context: Context) -> Result<(), Failure> {
 
 /// Reads the member's resident memory from its metrics.
 async fn resident_bytes(options: &ClientOptions, when: &str) -> Result<f64, Failure> {
-    const NAME: &str = "process_resident_memory_bytes ";
-    let report_missing_metric = || {
-        print_line(format!(
-            "FAIL: Could not read process_resident_memory_bytes {when} the put operations."
-        ));
+    const NAME: &str = "process_resident_memory_bytes";
+    let metrics = tokio::time::timeout(options.command_timeout, fetch_metrics(options)).await;
+    let text = metrics.ok().flatten().unwrap_or_default();
+    let value = text.lines().find_map(|line| line.strip_prefix(NAME)?.strip_prefix(' '));
+    value.and_then(|value| value.trim().parse().ok()).ok_or_else(|| {
+        print_line(format!("FAIL: Could not read {NAME} {when} the put operations."));
         Failure::silent(1)
-    };
-    let metrics = tokio::time::timeout(options.command_timeout, fetch_metrics(options));
-    let Ok(Some(text)) = metrics.await else {
-        return Err(report_missing_metric());
-    };
-    text.lines()
-        .find_map(|line| line.strip_prefix(NAME))
-        .and_then(|value| value.trim().parse().ok())
-        .ok_or_else(report_missing_metric)
+    })
 }
 
 /// Fetches `/metrics` from the first endpoint.

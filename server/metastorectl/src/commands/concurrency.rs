@@ -101,15 +101,6 @@ struct Candidate {
     create_revision: i64,
 }
 
-fn get(key: impl Into<Bytes>) -> pb::RequestOp {
-    pb::RequestOp {
-        request: Some(Request::RequestRange(pb::RangeRequest {
-            key: key.into(),
-            ..Default::default()
-        })),
-    }
-}
-
 fn oldest_key_request(prefix: &Bytes) -> pb::RangeRequest {
     pb::RangeRequest {
         key: prefix.clone(),
@@ -144,20 +135,15 @@ async fn enqueue(
     lease: i64,
 ) -> Result<Candidate, Failure> {
     let key = Bytes::from([&**prefix, format!("{lease:x}").as_bytes()].concat());
-    let put = pb::RequestOp {
-        request: Some(Request::RequestPut(pb::PutRequest {
-            key: key.clone(),
-            value: Bytes::copy_from_slice(value),
-            lease,
-            ..Default::default()
-        })),
-    };
-    let get_owner =
-        pb::RequestOp { request: Some(Request::RequestRange(oldest_key_request(prefix))) };
+    let operation = |request| pb::RequestOp { request: Some(request) };
+    let value = Bytes::copy_from_slice(value);
+    let put = pb::PutRequest { key: key.clone(), value, lease, ..Default::default() };
+    let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
+    let get_owner = operation(Request::RequestRange(oldest_key_request(prefix)));
     let request = pb::TxnRequest {
         compare: vec![compare_create_revision(&key, 0)],
-        success: vec![put, get_owner.clone()],
-        failure: vec![get(key.clone()), get_owner],
+        success: vec![operation(Request::RequestPut(put)), get_owner.clone()],
+        failure: vec![operation(Request::RequestRange(get)), get_owner],
     };
     let response = client.kv().txn(request).await?.into_inner();
     let header_revision = response.header.as_ref().map_or(0, |header| header.revision);
@@ -187,30 +173,20 @@ async fn wait_for_predecessors(
             return Ok(());
         };
         let start_revision = response.header.as_ref().map_or(0, |header| header.revision);
-        wait_for_deletion(client, decode_pair(predecessor).key, start_revision).await?;
+        let watch = watch_key(client, decode_pair(predecessor).key, Bytes::new(), start_revision);
+        wait_for_event(watch, EventType::Delete).await?;
     }
 }
 
-fn watch_key(
-    client: &Client,
-    key: impl Into<Bytes>,
-    range_end: Bytes,
-    start_revision: i64,
-) -> Watch {
-    let create =
-        pb::WatchCreateRequest { key: key.into(), range_end, start_revision, ..Default::default() };
+fn watch_key(client: &Client, key: Bytes, range_end: Bytes, start_revision: i64) -> Watch {
+    let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
     Watch::new(client, create)
 }
 
-/// Waits until the key is deleted or the watch is canceled, e.g. because `start_revision` has been compacted.
-async fn wait_for_deletion(
-    client: &Client,
-    key: Bytes,
-    start_revision: i64,
-) -> Result<(), Failure> {
-    let mut responses = watch_key(client, key, Bytes::new(), start_revision);
-    while let Some(response) = responses.next().await? {
-        if response.events.iter().any(|event| event.r#type == EventType::Delete as i32) {
+/// Waits for an event of this type, or until the watch is canceled, e.g. by a compaction.
+async fn wait_for_event(mut watch: Watch, event_type: EventType) -> Result<(), Failure> {
+    while let Some(response) = watch.next().await? {
+        if response.events.iter().any(|event| event.r#type == event_type as i32) {
             break;
         }
     }
@@ -366,14 +342,9 @@ async fn observe(context: &Context, name: &OsStr) -> Result<(), Failure> {
         let response = client.kv().range(oldest_key_request(&prefix)).await?.into_inner();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let Some(leader) = response.kvs.first().map(decode_pair) else {
-            let end = prefix_end(&prefix);
-            let mut changes = watch_key(&client, prefix.clone(), end, revision + 1);
             // Wait for a candidate, then look up the leader again.
-            while let Some(response) = changes.next().await? {
-                if response.events.iter().any(|event| event.r#type == EventType::Put as i32) {
-                    break;
-                }
-            }
+            let watch = watch_key(&client, prefix.clone(), prefix_end(&prefix), revision + 1);
+            wait_for_event(watch, EventType::Put).await?;
             continue;
         };
         context.printer.range(&response)?;

@@ -72,42 +72,32 @@ async fn health(context: Context) -> Result<(), Failure> {
 }
 
 async fn check_health(endpoint: &str, options: &ClientOptions) -> EndpointHealth {
-    let mut health =
-        EndpointHealth { endpoint: endpoint.to_owned(), took: String::new(), error: String::new() };
-    let client = match Client::connect(&options.with_endpoint(endpoint)).await {
-        Ok(client) => client,
-        Err(failure) => {
-            health.error = failure.message;
-            return health;
-        }
-    };
+    let mut took = String::new();
+    let result = probe(&options.with_endpoint(endpoint), &mut took).await;
+    let error = result.err().map(|failure| failure.message).unwrap_or_default();
+    EndpointHealth { endpoint: endpoint.to_owned(), took, error }
+}
+
+/// Checks that an endpoint serves a read and has no alarm. Sets `took` to the duration of the read.
+async fn probe(options: &ClientOptions, took: &mut String) -> Result<(), Failure> {
+    let client = Client::connect(options).await?;
     let started = Instant::now();
     let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
     let read = client.with_timeout(client.kv().range(request)).await;
-    health.took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
+    *took = format_duration(i64::try_from(started.elapsed().as_nanos()).unwrap_or(i64::MAX));
     match read {
         Ok(_) => {}
         // As in etcdctl, a permission error still counts as healthy, because the member processed the request.
         Err(failure) if failure.is(EtcdError::PermissionDenied) => {}
-        Err(failure) => {
-            health.error = failure.message;
-            return health;
-        }
+        Err(failure) => return Err(failure),
     }
     let alarms = client.with_timeout(client.maintenance().alarm(pb::AlarmRequest::default())).await;
-    health.error = match alarms {
-        Ok(response) if response.alarms.is_empty() => String::new(),
-        Ok(response) => {
-            let names: String = response
-                .alarms
-                .iter()
-                .map(|alarm| format!("{} ", alarm_name(alarm.alarm)))
-                .collect();
-            format!("Active Alarm(s): {names}")
-        }
-        Err(_) => "Unable to fetch the alarm list".to_owned(),
-    };
-    health
+    let alarms = alarms.map_err(|_| Failure::error("Unable to fetch the alarm list"))?.alarms;
+    if alarms.is_empty() {
+        return Ok(());
+    }
+    let names: Vec<_> = alarms.iter().map(|alarm| alarm_name(alarm.alarm)).collect();
+    Err(Failure::error(format!("Active Alarm(s): {} ", names.join(" "))))
 }
 
 async fn status(context: Context) -> Result<(), Failure> {
@@ -135,14 +125,9 @@ async fn hash_kv(context: Context) -> Result<(), Failure> {
         let hash = async {
             let client = context.client_for(&endpoint).await?;
             let _spinner = progress::spinner(format!("Hashing {endpoint}"));
-            client
-                .maintenance()
-                .hash_kv(pb::HashKvRequest { revision })
-                .await
-                .map_err(Failure::from)
+            Ok::<_, Failure>(client.maintenance().hash_kv(pb::HashKvRequest { revision }).await?)
         };
-        let result = hash.await;
-        match result {
+        match hash.await {
             Ok(response) => responses.push((endpoint, response.into_inner())),
             Err(failure) => {
                 eprintln!("cannot get the hash of {endpoint}: {}", failure.message);

@@ -8,6 +8,8 @@ use std::time::Instant;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::format_duration;
 use metastore_proto::v1::ScrubRequest;
+use pb::alarm_request::AlarmAction;
+use pb::downgrade_request::DowngradeAction;
 use tokio_stream::StreamExt;
 
 use super::endpoint::{CLUSTER_FLAG, endpoints};
@@ -30,14 +32,14 @@ pub(super) const COMMANDS: &[Command] = &[
         "",
         "List the alarms. NOSPACE: the store is full. CORRUPT: members have inconsistent data",
         &[],
-        |context| Box::pin(alarms(context, pb::alarm_request::AlarmAction::Get)),
+        |context| Box::pin(alarms(context, AlarmAction::Get)),
     ),
     command(
         &["alarm", "disarm"],
         "",
         "Disarm all alarms. Free some space first, or NOSPACE is raised again",
         &[],
-        |context| Box::pin(alarms(context, pb::alarm_request::AlarmAction::Deactivate)),
+        |context| Box::pin(alarms(context, AlarmAction::Deactivate)),
     ),
     command(
         &["defrag"],
@@ -72,35 +74,35 @@ pub(super) const COMMANDS: &[Command] = &[
         "<TARGET_VERSION>",
         "Check whether the cluster can be downgraded to an older version",
         &[],
-        |context| Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Validate)),
+        |context| Box::pin(downgrade(context, DowngradeAction::Validate)),
     ),
     command(
         &["downgrade", "enable"],
         "<TARGET_VERSION>",
         "Start a downgrade to the previous minor version",
         &[],
-        |context| Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Enable)),
+        |context| Box::pin(downgrade(context, DowngradeAction::Enable)),
     ),
     command(&["downgrade", "cancel"], "", "Cancel a downgrade", &[], |context| {
-        Box::pin(downgrade(context, pb::downgrade_request::DowngradeAction::Cancel))
+        Box::pin(downgrade(context, DowngradeAction::Cancel))
     }),
 ];
 
-async fn alarms(context: Context, action: pb::alarm_request::AlarmAction) -> Result<(), Failure> {
+async fn alarms(context: Context, action: AlarmAction) -> Result<(), Failure> {
     let name = match action {
-        pb::alarm_request::AlarmAction::Get => "list",
+        AlarmAction::Get => "list",
         _ => "disarm",
     };
     if context.argument_count() != 0 {
         return Err(Failure::bad_args(format!("alarm {name} takes no arguments")));
     }
     let client = context.client().await?;
-    let call = async |action: pb::alarm_request::AlarmAction, member_id, alarm| {
+    let call = async |action: AlarmAction, member_id, alarm| {
         let request = pb::AlarmRequest { action: action as i32, member_id, alarm };
         client.with_timeout(client.maintenance().alarm(request)).await
     };
-    let list_response = call(pb::alarm_request::AlarmAction::Get, 0, 0).await?;
-    if action == pb::alarm_request::AlarmAction::Get {
+    let list_response = call(AlarmAction::Get, 0, 0).await?;
+    if action == AlarmAction::Get {
         return context.printer.alarms(&list_response);
     }
     // Like clientv3, disarm each alarm separately and merge the responses.
@@ -271,11 +273,7 @@ fn open_private(path: &Path) -> std::io::Result<std::fs::File> {
     std::fs::OpenOptions::new().create(true).truncate(true).write(true).mode(0o600).open(path)
 }
 
-async fn downgrade(
-    context: Context,
-    action: pb::downgrade_request::DowngradeAction,
-) -> Result<(), Failure> {
-    use pb::downgrade_request::DowngradeAction;
+async fn downgrade(context: Context, action: DowngradeAction) -> Result<(), Failure> {
     let version = match (action, context.arguments.positional.as_slice()) {
         (DowngradeAction::Cancel, _) => String::new(),
         (_, []) => return Err(Failure::bad_args("TARGET_VERSION not provided")),
@@ -288,11 +286,7 @@ async fn downgrade(
     let client = context.client().await?;
     let request = pb::DowngradeRequest { action: action as i32, version };
     let response = client.with_timeout(client.maintenance().downgrade(request)).await?;
-    let name = match action {
-        DowngradeAction::Validate => "validate",
-        DowngradeAction::Enable => "enable",
-        DowngradeAction::Cancel => "cancel",
-    };
+    let name = action.as_str_name().to_lowercase();
     let json = json::response(response.header.as_ref()).text("version", &response.version).end();
     let summary = format!("Downgrade {name} success, cluster version {}", response.version);
     context.printer.summary_or_json(&summary, &response, json)

@@ -135,19 +135,14 @@ impl WatchStream {
     }
 }
 
-fn request(union: RequestUnion) -> pb::WatchRequest {
-    pb::WatchRequest { request_union: Some(union) }
-}
-
 async fn watch(context: Context) -> Result<(), Failure> {
     let environment_range = key_range_from_environment()?;
-    let interactive = context.arguments.boolean("interactive");
-    let spec =
-        if interactive { None } else { Some(parse(&context.arguments, &environment_range)?) };
-    let client = context.client().await?;
-    let Some(spec) = spec else {
+    if context.arguments.boolean("interactive") {
+        let client = context.client().await?;
         return run_interactive(&context, WatchStream::open(&client), &environment_range).await;
-    };
+    }
+    let spec = parse(&context.arguments, &environment_range)?;
+    let client = context.client().await?;
     let exec_by_watch_id = [spec.exec];
     let mut watch = Watch::new(&client, spec.create);
     while let Some(response) = watch.next().await? {
@@ -179,7 +174,7 @@ async fn run_interactive(
             permit = stream.requests.reserve(), if pending_request.is_some() => {
                 // A closed stream is reported by the branch above.
                 if let (Ok(permit), Some(request)) = (permit, pending_request.take()) {
-                    permit.send(request);
+                    permit.send(pb::WatchRequest { request_union: Some(request) });
                 }
                 continue;
             }
@@ -193,13 +188,11 @@ async fn run_interactive(
         };
         match parse_input(&line, environment_range)? {
             WatchInput::Watch(spec) => {
-                let create = request(RequestUnion::CreateRequest(spec.create));
                 exec_by_watch_id.push(spec.exec);
-                pending_request = Some(create);
+                pending_request = Some(RequestUnion::CreateRequest(spec.create));
             }
             WatchInput::Progress => {
-                let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                pending_request = Some(request(progress));
+                pending_request = Some(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
             }
             WatchInput::Invalid(error) => eprintln!("{error}"),
         }
