@@ -103,7 +103,6 @@ async fn status(context: Context) -> Result<(), Failure> {
     for blocker in &response.blockers {
         text += &format!("\nproblem: {blocker}");
     }
-    let blockers: Vec<String> = response.blockers.iter().map(|text| json::string(text)).collect();
     let json = json::response(response.header.as_ref())
         .text("stage", &response.stage)
         .number("sourceRevision", response.source_revision)
@@ -113,7 +112,7 @@ async fn status(context: Context) -> Result<(), Failure> {
         .number("directWrites", response.direct_writes)
         .text("directWriteKey", &response.direct_write_key)
         .number("directWriteSecondsAgo", response.direct_write_seconds_ago)
-        .list("blockers", &blockers)
+        .texts("blockers", &response.blockers)
         .end();
     context.printer.summary_or_json(&text, &response, json)
 }

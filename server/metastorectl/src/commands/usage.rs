@@ -19,7 +19,7 @@ use crate::failure::{ExitCode, Failure};
 use crate::flags::{Kind, flag};
 use crate::output::json::{Object, array, string};
 use crate::output::{Format, decode_pair, table};
-use crate::terminal::{print_line, write_stdout};
+use crate::terminal::print_line;
 use crate::watch::Watch;
 use crate::{keys, progress};
 
@@ -388,10 +388,7 @@ impl Report {
             let rows: Vec<_> = rows.into_iter().map(|row| self.cells(row)).collect();
             print_line("");
             if format == Format::Table {
-                write_stdout(
-                    table::render(&header, &rows.into_iter().map(Vec::from).collect::<Vec<_>>())
-                        .as_bytes(),
-                );
+                table::print(&header, rows.into_iter().map(Vec::from));
                 continue;
             }
             for [size, keys, writes, written, name] in

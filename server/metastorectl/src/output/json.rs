@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use metastore_proto::etcdserverpb as pb;
-use metastore_proto::{EncodedKeyValue, authpb, mvccpb};
+use metastore_proto::{EncodedKeyValue, mvccpb};
 
 use super::{decode_pair, hex_id};
 
@@ -47,28 +47,26 @@ impl Object {
     /// Adds a string unless it is empty.
     #[must_use]
     pub fn text(self, name: &str, value: &str) -> Self {
-        match value {
-            "" => self,
-            value => self.raw(name, &string(value)),
-        }
+        if value.is_empty() { self } else { self.raw(name, &string(value)) }
     }
 
     /// Adds base64-encoded bytes unless they are empty.
     #[must_use]
     pub fn bytes(self, name: &str, value: &[u8]) -> Self {
-        match value {
-            [] => self,
-            value => self.raw(name, &bytes(value)),
-        }
+        if value.is_empty() { self } else { self.raw(name, &bytes(value)) }
     }
 
     /// Adds a list unless it is empty.
     #[must_use]
-    pub fn list(self, name: &str, items: &[String]) -> Self {
-        match items {
-            [] => self,
-            items => self.raw(name, &array(items)),
-        }
+    pub fn list(self, name: &str, items: impl Iterator<Item = String>) -> Self {
+        let items: Vec<_> = items.collect();
+        if items.is_empty() { self } else { self.raw(name, &array(&items)) }
+    }
+
+    /// Adds a list of strings unless it is empty.
+    #[must_use]
+    pub fn texts(self, name: &str, texts: &[String]) -> Self {
+        self.list(name, texts.iter().map(|text| string(text)))
     }
 
     /// Adds an encoded JSON value unless it is `None`.
@@ -132,14 +130,9 @@ fn header_object(header: &pb::ResponseHeader) -> Object {
         .number("raft_term", header.raft_term)
 }
 
-/// Formats a header.
-pub fn header(header: Option<&pb::ResponseHeader>) -> Option<String> {
-    header.map(|header| header_object(header).end())
-}
-
 /// Starts a response object with a `header` field.
 pub fn response(header: Option<&pb::ResponseHeader>) -> Object {
-    Object::new().optional("header", self::header(header))
+    Object::new().optional("header", header.map(|header| header_object(header).end()))
 }
 
 /// Starts a response object with the header's fields inlined, as in clientv3's lease responses.
@@ -160,14 +153,10 @@ pub fn pair(pair: &EncodedKeyValue) -> String {
         .end()
 }
 
-fn pairs(pairs: &[EncodedKeyValue]) -> Vec<String> {
-    pairs.iter().map(pair).collect()
-}
-
 /// Formats the response to Range.
 pub fn range(response: &pb::RangeResponse) -> String {
     self::response(response.header.as_ref())
-        .list("kvs", &pairs(&response.kvs))
+        .list("kvs", response.kvs.iter().map(pair))
         .boolean("more", response.more)
         .number("count", response.count)
         .end()
@@ -184,45 +173,33 @@ pub fn put(response: &pb::PutResponse) -> String {
 pub fn delete_range(response: &pb::DeleteRangeResponse) -> String {
     self::response(response.header.as_ref())
         .number("deleted", response.deleted)
-        .list("prev_kvs", &pairs(&response.prev_kvs))
+        .list("prev_kvs", response.prev_kvs.iter().map(pair))
         .end()
 }
 
 /// Formats the response to Txn.
 pub fn txn(response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
-    let responses: Vec<_> = response
-        .responses
-        .iter()
-        .map(|op| {
-            let inner = match &op.response {
-                Some(Response::ResponseRange(response)) => {
-                    Object::new().raw("response_range", &range(response))
-                }
-                Some(Response::ResponsePut(response)) => {
-                    Object::new().raw("response_put", &put(response))
-                }
-                Some(Response::ResponseDeleteRange(response)) => {
-                    Object::new().raw("response_delete_range", &delete_range(response))
-                }
-                Some(Response::ResponseTxn(response)) => {
-                    Object::new().raw("response_txn", &txn(response))
-                }
-                None => Object::new(),
-            };
-            Object::new().raw("Response", &inner.end()).end()
-        })
-        .collect();
+    let responses = response.responses.iter().map(|op| {
+        let field = op.response.as_ref().map(|inner| match inner {
+            Response::ResponseRange(inner) => ("response_range", range(inner)),
+            Response::ResponsePut(inner) => ("response_put", put(inner)),
+            Response::ResponseDeleteRange(inner) => ("response_delete_range", delete_range(inner)),
+            Response::ResponseTxn(inner) => ("response_txn", txn(inner)),
+        });
+        let inner = field.map(|(name, json)| Object::new().raw(name, &json)).unwrap_or_default();
+        Object::new().raw("Response", &inner.end()).end()
+    });
     self::response(response.header.as_ref())
         .boolean("succeeded", response.succeeded)
-        .list("responses", &responses)
+        .list("responses", responses)
         .end()
 }
 
 /// Formats a watch response, in the form of clientv3's `WatchResponse`.
 pub fn watch(response: &pb::WatchResponse) -> String {
     let events: Vec<_> = response.events.iter().map(event).collect();
-    let header = header(response.header.as_ref()).unwrap_or_else(|| "{}".to_owned());
+    let header = flat_response(response.header.as_ref()).end();
     Object::new()
         .raw("Header", &header)
         .raw("Events", &array_or_null(&events))
@@ -242,7 +219,6 @@ fn event(event: &mvccpb::Event) -> String {
 
 /// Formats a member; IDs are hexadecimal strings with `--hex`.
 pub fn member(member: &pb::Member, hex: bool) -> String {
-    let json_strings = |texts: &[String]| texts.iter().map(|text| string(text)).collect::<Vec<_>>();
     let object = if hex {
         Object::new().raw("ID", &string(&hex_id(member.id)))
     } else {
@@ -250,8 +226,8 @@ pub fn member(member: &pb::Member, hex: bool) -> String {
     };
     object
         .text("name", &member.name)
-        .list("peerURLs", &json_strings(&member.peer_ur_ls))
-        .list("clientURLs", &json_strings(&member.client_ur_ls))
+        .texts("peerURLs", &member.peer_ur_ls)
+        .texts("clientURLs", &member.client_ur_ls)
         .boolean("isLearner", member.is_learner)
         .end()
 }
@@ -264,10 +240,11 @@ pub fn members(
     hex: bool,
 ) -> String {
     let encoded: Vec<_> = members.iter().map(|each| member(each, hex)).collect();
+    let added = added.map(|added| member(added, hex));
     if !hex {
         return response(header)
-            .optional("member", added.map(|added| member(added, false)))
-            .list("members", &encoded)
+            .optional("member", added)
+            .list("members", encoded.into_iter())
             .end();
     }
     let header = header.map_or_else(
@@ -283,14 +260,13 @@ pub fn members(
     );
     Object::new()
         .raw("header", &header)
-        .optional("member", added.map(|added| member(added, true)))
+        .optional("member", added)
         .raw("members", &array(&encoded))
         .end()
 }
 
 /// Formats the response to Status.
 pub fn status(response: &pb::StatusResponse) -> String {
-    let errors: Vec<_> = response.errors.iter().map(|error| string(error)).collect();
     self::response(response.header.as_ref())
         .text("version", &response.version)
         .number("dbSize", response.db_size)
@@ -298,7 +274,7 @@ pub fn status(response: &pb::StatusResponse) -> String {
         .number("raftIndex", response.raft_index)
         .number("raftTerm", response.raft_term)
         .number("raftAppliedIndex", response.raft_applied_index)
-        .list("errors", &errors)
+        .texts("errors", &response.errors)
         .number("dbSizeInUse", response.db_size_in_use)
         .boolean("isLearner", response.is_learner)
         .text("storageVersion", &response.storage_version)
@@ -326,30 +302,22 @@ pub fn hash_kv(response: &pb::HashKvResponse) -> String {
 
 /// Formats the response to Alarm.
 pub fn alarms(response: &pb::AlarmResponse) -> String {
-    let alarms: Vec<_> = response
-        .alarms
-        .iter()
-        .map(|alarm| {
-            Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
-        })
-        .collect();
-    self::response(response.header.as_ref()).list("alarms", &alarms).end()
+    let alarms = response.alarms.iter().map(|alarm| {
+        Object::new().number("memberID", alarm.member_id).number("alarm", alarm.alarm).end()
+    });
+    self::response(response.header.as_ref()).list("alarms", alarms).end()
 }
 
 /// Formats the response to RoleGet.
 pub fn role(response: &pb::AuthRoleGetResponse) -> String {
-    let permissions: Vec<_> = response
-        .perm
-        .iter()
-        .map(|permission: &authpb::Permission| {
-            Object::new()
-                .number("permType", permission.perm_type)
-                .bytes("key", &permission.key)
-                .bytes("range_end", &permission.range_end)
-                .end()
-        })
-        .collect();
-    self::response(response.header.as_ref()).list("perm", &permissions).end()
+    let permissions = response.perm.iter().map(|permission| {
+        Object::new()
+            .number("permType", permission.perm_type)
+            .bytes("key", &permission.key)
+            .bytes("range_end", &permission.range_end)
+            .end()
+    });
+    self::response(response.header.as_ref()).list("perm", permissions).end()
 }
 
 #[cfg(test)]

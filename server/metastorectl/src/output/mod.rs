@@ -85,27 +85,21 @@ impl Printer {
     }
 
     /// Fails because the format does not support this response.
-    fn unsupported<T>(&self) -> Result<T, Failure> {
-        let name = match self.format {
-            Format::Simple => "simple",
-            Format::Fields => "fields",
-            Format::Json => "json",
-            Format::Protobuf => "protobuf",
-            Format::Table => "table",
-        };
+    fn unsupported(&self) -> PrintResult {
+        let name = format!("{:?}", self.format).to_lowercase();
         Err(Failure::new(ExitCode::BadFeature, format!("{name} not supported as output format")))
     }
 
     /// Prints a message in the selected format.
-    fn print(
+    fn print<Text: AsRef<[u8]>>(
         &self,
         message: &impl Message,
-        simple: impl FnOnce() -> Vec<u8>,
+        simple: impl FnOnce() -> Text,
         fields: impl FnOnce() -> String,
         json: impl FnOnce() -> String,
     ) -> PrintResult {
         match self.format {
-            Format::Simple => write_stdout(&simple()),
+            Format::Simple => write_stdout(simple().as_ref()),
             Format::Fields => write_stdout(fields().as_bytes()),
             Format::Json => print_line(json()),
             Format::Protobuf => write_stdout(&message.encode_to_vec()),
@@ -179,10 +173,7 @@ impl Printer {
     pub fn lease_grant(&self, response: &pb::LeaseGrantResponse) -> PrintResult {
         self.print(
             &response.header.unwrap_or_default(),
-            || {
-                format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl)
-                    .into_bytes()
-            },
+            || format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl),
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
             || {
                 json::flat_response(response.header.as_ref())
@@ -209,10 +200,7 @@ impl Printer {
     pub fn lease_keep_alive(&self, response: &pb::LeaseKeepAliveResponse) -> PrintResult {
         self.print(
             &response.header.unwrap_or_default(),
-            || {
-                format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl)
-                    .into_bytes()
-            },
+            || format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl),
             || fields::lease(self, response.header.as_ref(), response.id, response.ttl),
             || {
                 json::flat_response(response.header.as_ref())
@@ -259,7 +247,7 @@ impl Printer {
                 for lease in &response.leases {
                     let _ = writeln!(text, "{:016x}", lease.id);
                 }
-                text.into_bytes()
+                text
             },
             || fields::leases(self, response),
             || json::flat_response(response.header.as_ref()).raw("leases", &array(&items)).end(),
@@ -271,7 +259,7 @@ impl Printer {
         let header = ["ID", "Status", "Name", "Peer Addrs", "Client Addrs", "Is Learner"];
         self.print_rows(
             &header,
-            || simple::member_rows(&response.members),
+            response.members.iter().map(simple::member_row),
             || fields::member_list(self, response),
             || json::members(response.header.as_ref(), None, &response.members, self.hex),
             Some(response.encode_to_vec()),
@@ -282,20 +270,20 @@ impl Printer {
     fn print_rows(
         &self,
         header: &[&str],
-        rows: impl FnOnce() -> Vec<Vec<String>>,
+        rows: impl Iterator<Item = Vec<String>>,
         fields: impl FnOnce() -> String,
         json: impl FnOnce() -> String,
         encoded: Option<Vec<u8>>,
     ) -> PrintResult {
         match self.format {
             Format::Simple => {
-                for row in rows() {
+                for row in rows {
                     print_line(row.join(", "));
                 }
             }
             Format::Fields => write_stdout(fields().as_bytes()),
             Format::Json => print_line(json()),
-            Format::Table => write_stdout(table::render(header, &rows()).as_bytes()),
+            Format::Table => table::print(header, rows),
             Format::Protobuf => match encoded {
                 Some(encoded) => write_stdout(&encoded),
                 None => return self.unsupported(),
@@ -307,17 +295,13 @@ impl Printer {
     /// Prints the result of `endpoint health`.
     pub fn endpoint_health(&self, endpoints: &[EndpointHealth]) -> PrintResult {
         if self.format == Format::Simple {
-            for health in endpoints {
-                if health.error.is_empty() {
+            for EndpointHealth { endpoint, took, error } in endpoints {
+                if error.is_empty() {
                     print_line(format!(
-                        "{} is healthy: successfully committed proposal: took = {}",
-                        health.endpoint, health.took
+                        "{endpoint} is healthy: successfully committed proposal: took = {took}"
                     ));
                 } else {
-                    eprintln!(
-                        "{} is unhealthy: failed to commit proposal: {}",
-                        health.endpoint, health.error
-                    );
+                    eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
                 }
             }
             return Ok(());
@@ -335,19 +319,9 @@ impl Printer {
             .collect();
         self.print_rows(
             &["endpoint", "health", "took", "error"],
-            || {
-                endpoints
-                    .iter()
-                    .map(|health| {
-                        vec![
-                            health.endpoint.clone(),
-                            health.error.is_empty().to_string(),
-                            health.took.clone(),
-                            health.error.clone(),
-                        ]
-                    })
-                    .collect()
-            },
+            endpoints.iter().map(|EndpointHealth { endpoint, took, error }| {
+                vec![endpoint.clone(), error.is_empty().to_string(), took.clone(), error.clone()]
+            }),
             || fields::endpoint_health(endpoints),
             || array(&objects),
             None,
@@ -376,7 +350,7 @@ impl Printer {
         ];
         self.print_rows(
             &header,
-            || simple::status_rows(endpoints),
+            endpoints.iter().map(|(endpoint, status)| simple::status_row(endpoint, status)),
             || fields::endpoint_status(self, endpoints),
             || json_list("Status", endpoints, json::status),
             None,
@@ -387,18 +361,9 @@ impl Printer {
     pub fn endpoint_hash_kv(&self, endpoints: &[(String, pb::HashKvResponse)]) -> PrintResult {
         self.print_rows(
             &["endpoint", "hash", "hash revision"],
-            || {
-                endpoints
-                    .iter()
-                    .map(|(endpoint, response)| {
-                        vec![
-                            endpoint.clone(),
-                            response.hash.to_string(),
-                            response.hash_revision.to_string(),
-                        ]
-                    })
-                    .collect()
-            },
+            endpoints.iter().map(|(endpoint, pb::HashKvResponse { hash, hash_revision, .. })| {
+                vec![endpoint.clone(), hash.to_string(), hash_revision.to_string()]
+            }),
             || fields::endpoint_hash_kv(self, endpoints),
             || json_list("HashKV", endpoints, json::hash_kv),
             None,
@@ -468,19 +433,17 @@ impl Printer {
         if self.format == Format::Fields && field_name == "users" {
             return self.unsupported();
         }
-        let json_strings: Vec<_> = names.iter().map(|name| string(name)).collect();
         self.print(
             response,
             || simple::lines(names),
             || fields::roles(self, header, names),
-            || json::response(header).list(field_name, &json_strings).end(),
+            || json::response(header).texts(field_name, names).end(),
         )
     }
 
     /// Prints the result of `user get`.
     pub fn user(&self, name: &str, response: &pb::AuthUserGetResponse) -> PrintResult {
-        let json_strings: Vec<_> = response.roles.iter().map(|role| string(role)).collect();
-        let json = json::response(response.header.as_ref()).list("roles", &json_strings).end();
+        let json = json::response(response.header.as_ref()).texts("roles", &response.roles).end();
         let roles: String = response.roles.iter().map(|role| format!(" {role}")).collect();
         self.summary_or_json(&format!("User: {name}\nRoles:{roles}"), response, json)
     }

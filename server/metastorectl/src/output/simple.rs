@@ -79,10 +79,7 @@ pub fn watch(printer: &Printer, response: &pb::WatchResponse) -> Vec<u8> {
     for event in &response.events {
         text.extend_from_slice(event_type(event.r#type).as_bytes());
         text.push(b'\n');
-        if let Some(pair) = &event.prev_kv {
-            push_pair(printer, &mut text, pair);
-        }
-        if let Some(pair) = &event.kv {
+        for pair in event.prev_kv.iter().chain(&event.kv) {
             push_pair(printer, &mut text, pair);
         }
     }
@@ -116,59 +113,46 @@ pub fn lease_time_to_live(response: &pb::LeaseTimeToLiveResponse, show_keys: boo
     text
 }
 
-/// Rows of a member list.
-pub fn member_rows(members: &[pb::Member]) -> Vec<Vec<String>> {
-    members
-        .iter()
-        .map(|member| {
-            let status = match member.name.as_str() {
-                "" => "unstarted",
-                _ => "started",
-            };
-            vec![
-                hex_id(member.id),
-                status.to_owned(),
-                member.name.clone(),
-                member.peer_ur_ls.join(","),
-                member.client_ur_ls.join(","),
-                member.is_learner.to_string(),
-            ]
-        })
-        .collect()
+/// One row of `member list`.
+pub fn member_row(member: &pb::Member) -> Vec<String> {
+    let status = if member.name.is_empty() { "unstarted" } else { "started" };
+    vec![
+        hex_id(member.id),
+        status.to_owned(),
+        member.name.clone(),
+        member.peer_ur_ls.join(","),
+        member.client_ur_ls.join(","),
+        member.is_learner.to_string(),
+    ]
 }
 
-/// Rows of an endpoint status.
-pub fn status_rows(endpoints: &[(String, pb::StatusResponse)]) -> Vec<Vec<String>> {
+/// One row of `endpoint status`.
+pub fn status_row(endpoint: &str, status: &pb::StatusResponse) -> Vec<String> {
     let bytes = |bytes: i64| human_bytes(bytes.cast_unsigned());
-    endpoints
-        .iter()
-        .map(|(endpoint, status)| {
-            let member_id = status.header.as_ref().map_or(0, |header| header.member_id);
-            let percent_in_use = match status.db_size {
-                0 => 0,
-                size => status.db_size_in_use * 100 / size,
-            };
-            let downgrade = status.downgrade_info.clone().unwrap_or_default();
-            vec![
-                endpoint.clone(),
-                hex_id(member_id),
-                status.version.clone(),
-                status.storage_version.clone(),
-                bytes(status.db_size),
-                bytes(status.db_size_in_use),
-                format!("{}%", 100 - percent_in_use),
-                bytes(status.db_size_quota),
-                (status.leader == member_id).to_string(),
-                status.is_learner.to_string(),
-                status.raft_term.to_string(),
-                status.raft_index.to_string(),
-                status.raft_applied_index.to_string(),
-                status.errors.join(", "),
-                downgrade.target_version,
-                downgrade.enabled.to_string(),
-            ]
-        })
-        .collect()
+    let member_id = status.header.as_ref().map_or(0, |header| header.member_id);
+    let percent_in_use = match status.db_size {
+        0 => 0,
+        size => status.db_size_in_use * 100 / size,
+    };
+    let downgrade = status.downgrade_info.clone().unwrap_or_default();
+    vec![
+        endpoint.to_owned(),
+        hex_id(member_id),
+        status.version.clone(),
+        status.storage_version.clone(),
+        bytes(status.db_size),
+        bytes(status.db_size_in_use),
+        format!("{}%", 100 - percent_in_use),
+        bytes(status.db_size_quota),
+        (status.leader == member_id).to_string(),
+        status.is_learner.to_string(),
+        status.raft_term.to_string(),
+        status.raft_index.to_string(),
+        status.raft_applied_index.to_string(),
+        status.errors.join(", "),
+        downgrade.target_version,
+        downgrade.enabled.to_string(),
+    ]
 }
 
 /// Name of an alarm.

@@ -1,7 +1,10 @@
 //! Bordered tables with centred, uppercase headers and right-aligned cells.
 
-/// Renders a table.
-pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
+use crate::terminal::write_stdout;
+
+/// Prints a table.
+pub fn print(header: &[&str], rows: impl Iterator<Item = Vec<String>>) {
+    let rows: Vec<_> = rows.collect();
     let header: Vec<String> = header.iter().map(|title| title.to_uppercase()).collect();
     let width = |text: &str| text.chars().count();
     let widths: Vec<usize> = header
@@ -27,5 +30,5 @@ pub fn render(header: &[&str], rows: &[Vec<String>]) -> String {
         text.push_str(&row(cells.collect()));
     }
     text.push_str(&border('└', '┴', '┘'));
-    text
+    write_stdout(text.as_bytes());
 }
