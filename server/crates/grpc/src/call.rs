@@ -27,7 +27,7 @@ pub fn success(message: Bytes) -> Response<ResponseBody> {
 }
 
 /// A gRPC response with this body.
-pub fn with_body(body: ResponseBody) -> Response<ResponseBody> {
+pub fn with_body<B>(body: B) -> Response<B> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, GRPC_CONTENT_TYPE);
     response

@@ -153,20 +153,17 @@ impl Members {
         let grant = LeaseGrantRequest { ttl: self.options.ttl_seconds, ..Default::default() };
         let lease: LeaseGrantResponse =
             self.upstream.invoke(rpc::LEASE_GRANT.path(), &grant).await?;
+        let internal = |error: serde_json::Error| Status::internal(error.to_string());
         let metadata = Metadata { name: host_name() };
         let registration = Registration {
             op: 0,
             addr: self.options.advertise_url.clone(),
-            metadata: serde_json::to_string(&metadata)
-                .map_err(|error| Status::internal(error.to_string()))?
-                .into(),
+            metadata: serde_json::to_string(&metadata).map_err(internal)?.into(),
         };
         let key = format!("{}{}", self.key_prefix(), self.options.advertise_url);
         let put = PutRequest {
             key: self.namespace.key(key.as_bytes()),
-            value: serde_json::to_vec(&registration)
-                .map_err(|error| Status::internal(error.to_string()))?
-                .into(),
+            value: serde_json::to_vec(&registration).map_err(internal)?.into(),
             lease: lease.id,
             ..Default::default()
         };
@@ -186,12 +183,8 @@ impl Members {
         let mut renewed_at = Instant::now();
         while renewed_at.elapsed() < lifetime {
             tokio::time::sleep(lifetime / 3).await;
-            match tokio::time::timeout(
-                lifetime,
-                self.upstream.renew_lease(LeaseId(id), lifetime / 3),
-            )
-            .await
-            {
+            let renewal = self.upstream.renew_lease(LeaseId(id), lifetime / 3);
+            match tokio::time::timeout(lifetime, renewal).await {
                 Ok(Ok(response)) if response.ttl == 0 => return,
                 Ok(Ok(_)) => renewed_at = Instant::now(),
                 Ok(Err(error)) => {
@@ -262,13 +255,9 @@ impl Members {
 }
 
 fn parse(value: &[u8]) -> Option<Registration> {
-    match serde_json::from_slice(value) {
-        Ok(registration) => Some(registration),
-        Err(error) => {
-            tracing::warn!(%error, "unmarshal endpoint update failed");
-            None
-        }
-    }
+    serde_json::from_slice::<Registration>(value)
+        .inspect_err(|error| tracing::warn!(%error, "unmarshal endpoint update failed"))
+        .ok()
 }
 
 #[cfg(test)]

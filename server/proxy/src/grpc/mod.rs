@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ::http::{HeaderMap, HeaderValue, Request, Response, header};
+use ::http::{HeaderMap, Request, Response};
 use anyhow::{anyhow, bail};
 use bytes::Bytes;
 use clap::{Parser, Subcommand};
@@ -469,12 +469,7 @@ impl Proxy {
 fn unary_response(message: Bytes) -> Response<Body> {
     let frames =
         [Ok(Frame::data(framed(PLAIN, &message))), trailers(&Status::ok("")).map(Frame::trailers)];
-    let body = StreamBody::new(futures::stream::iter(frames));
-    let mut response = Response::new(Body::new(body));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    response
+    call::with_body(Body::new(StreamBody::new(futures::stream::iter(frames))))
 }
 
 impl ConnectionService for Proxy {

@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::{HeaderMap, HeaderValue, Response, header};
+use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use metastore_client::{Cluster, needs_login, trailers};
@@ -260,11 +260,7 @@ impl WatchProxy {
             let status = status.unwrap_or_else(|| Status::ok(""));
             yield trailers(&status).map(Frame::trailers);
         };
-        let mut response = Response::new(Body::new(StreamBody::new(frames)));
-        response
-            .headers_mut()
-            .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        response
+        call::with_body(Body::new(StreamBody::new(frames)))
     }
 
     /// Handles a client's requests until it disconnects. Requests are handled sequentially, because clients match create
@@ -338,7 +334,7 @@ impl WatchProxy {
             create_waiter: Some(sender),
             last_header: None,
         };
-        self.add(watch_key, receiver, create.start_revision);
+        self.add(watch_key, receiver);
         // The wait also ends if the receiver is removed before the cluster responds.
         let _ = created.await;
     }
@@ -354,7 +350,8 @@ impl WatchProxy {
         self.0.last_id.fetch_add(1, Ordering::Relaxed) + 1
     }
 
-    fn add(&self, watch_key: WatchKey, receiver: Receiver, start_revision: i64) {
+    fn add(&self, watch_key: WatchKey, receiver: Receiver) {
+        let start_revision = receiver.next_revision;
         let receiver_id = self.allocate_id();
         let stream = Arc::clone(&receiver.stream);
         let entry = (watch_key.clone(), receiver_id);
@@ -544,28 +541,24 @@ impl BroadcastGroup {
             return false;
         }
         self.broadcasts[position].dispatch(response, events_coalesced);
-        self.try_merge(id)
+        self.try_merge(position)
     }
 
-    /// Tries to merge broadcast `id` into another broadcast at the same or an earlier revision. Returns whether the
-    /// upstream watch of `id` is still needed, which is false after a merge.
-    fn try_merge(&mut self, id: u64) -> bool {
-        let Some(position) = self.position(id) else {
-            return false;
-        };
-        let next_revision = self.broadcasts[position].next_revision;
-        let other = self.broadcasts.iter().find(|other| {
+    /// Tries to merge the broadcast at `position` into another one at the same or an earlier revision. Returns whether
+    /// its upstream watch is still needed, which is false after a merge.
+    fn try_merge(&mut self, position: usize) -> bool {
+        let Broadcast { id, next_revision, .. } = self.broadcasts[position];
+        let other = self.broadcasts.iter().position(|other| {
             let has_all_needed_events = other.next_revision == next_revision
                 || (other.is_synced && other.next_revision < next_revision);
             other.id != id && other.is_created && has_all_needed_events
         });
-        let Some(other) = other.map(|other| other.id) else {
+        let Some(other) = other else {
             return true;
         };
         let receivers = std::mem::take(&mut self.broadcasts[position].receivers);
-        self.broadcasts.swap_remove(position);
-        let other = self.position(other).expect("it was just found");
         self.broadcasts[other].receivers.extend(receivers);
+        self.broadcasts.swap_remove(position);
         false
     }
 }
@@ -740,13 +733,8 @@ impl Requests {
             if let Some((_, message)) = frame::take_message(&mut self.received) {
                 return Some(call::decode(&message));
             }
-            match self.body.frame().await? {
-                Ok(frame) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.received.extend_from_slice(&data);
-                    }
-                }
-                Err(_) => return None,
+            if let Ok(data) = self.body.frame().await?.ok()?.into_data() {
+                self.received.extend_from_slice(&data);
             }
         }
     }
