@@ -96,24 +96,20 @@ pub(super) fn print(format: Format, columns: &[Column]) {
 }
 
 fn print_table(columns: &[Column]) {
-    let widths: Vec<usize> =
-        columns.iter().map(|column| column.heading.len().max(column.text.len())).collect();
+    let (mut lines, mut headings, mut cells) = (Vec::new(), Vec::new(), Vec::new());
+    for Column { heading, text, .. } in columns {
+        let width = heading.len().max(text.len());
+        lines.push("─".repeat(width + 2));
+        headings.push(format!("{:^width$}", heading.to_uppercase()));
+        cells.push(format!("{text:>width$}"));
+    }
     let border = |left: &str, middle: &str, right: &str| {
-        let lines: Vec<String> = widths.iter().map(|width| "─".repeat(width + 2)).collect();
         print_line(format!("{left}{}{right}", lines.join(middle)));
     };
     let row = |cells: Vec<String>| print_line(format!("│ {} │", cells.join(" │ ")));
     border("┌", "┬", "┐");
-    row(columns
-        .iter()
-        .zip(&widths)
-        .map(|(column, width)| format!("{:^width$}", column.heading.to_uppercase()))
-        .collect());
+    row(headings);
     border("├", "┼", "┤");
-    row(columns
-        .iter()
-        .zip(&widths)
-        .map(|(column, width)| format!("{:>width$}", column.text))
-        .collect());
+    row(cells);
     border("└", "┴", "┘");
 }

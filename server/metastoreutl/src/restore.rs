@@ -25,16 +25,7 @@ const FIRST_TERM: Term = Term(1);
 
 /// Restores a snapshot to a new data directory.
 pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
-    let RestoreArguments {
-        filename,
-        member,
-        data_dir,
-        wal_dir,
-        engine,
-        disable_auth,
-        root_password_file,
-        initial_memory_map_size: _,
-    } = arguments;
+    let RestoreArguments { filename, member, data_dir, wal_dir, .. } = arguments;
     let cluster = RestoredCluster::new(member)?;
     let data_directory = data_dir.clone().unwrap_or_else(|| {
         let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
@@ -51,13 +42,13 @@ pub(super) fn run(arguments: &RestoreArguments) -> Result<(), Failure> {
     let target = ImportTarget {
         member_directory: &member_directory,
         wal_directory: wal_dir.as_deref(),
-        engine: *engine,
+        engine: arguments.engine,
     };
     let progress = progress::bytes(database.database_bytes());
     let mut new_member = cluster.new_member(&database)?;
-    new_member.auth = match root_password_file {
+    new_member.auth = match &arguments.root_password_file {
         Some(file) => with_root_password(file)?,
-        None if *disable_auth => RestoredAuth::Disabled,
+        None if arguments.disable_auth => RestoredAuth::Disabled,
         None => RestoredAuth::Unchanged,
     };
     create_directory(&member_directory)?;
@@ -156,15 +147,9 @@ impl RestoredCluster {
                 "couldn't find local name {name:?} in the initial cluster configuration"
             )));
         };
-        let advertised = InitialCluster::parse(
-            &arguments
-                .initial_advertise_peer_urls
-                .split(',')
-                .map(|url| format!("{name}={url}"))
-                .collect::<Vec<_>>()
-                .join(","),
-        )
-        .map_err(Failure::error)?;
+        let urls = arguments.initial_advertise_peer_urls.split(',');
+        let entries: Vec<_> = urls.map(|url| format!("{name}={url}")).collect();
+        let advertised = InitialCluster::parse(&entries.join(",")).map_err(Failure::error)?;
         if advertised.members.get(name) != Some(local_urls) {
             return Err(Failure::error(format!(
                 "--initial-cluster has different URLs for {name:?} than \

@@ -156,10 +156,7 @@ fn fingerprint(reader: &Reader) -> Vec<String> {
     fingerprint
 }
 
-fn import_and_find_problems(engine: EngineKind, file: &Path, directory: &Path) -> Vec<String> {
-    import_member(engine, file, directory, &new_member())
-}
-
+/// Imports a file, and returns the problems that `verify` finds in the result.
 fn import_member(
     engine: EngineKind,
     file: &Path,
@@ -190,7 +187,7 @@ fn a_locked_data_directory_can_be_read_through_an_overlay() {
     let temporary = tempfile::tempdir().expect("a temporary directory");
     let file = export_to_file(Arc::new(MemoryEngine::new()), temporary.path());
     let path = temporary.path().join("data");
-    import_and_find_problems(EngineKind::RocksDb, &file, &path);
+    import_member(EngineKind::RocksDb, &file, &path, &new_member());
     let original = OpenDirectory::open(&path, None).expect("an intact directory");
     let overlay = OpenDirectory::open_overlay(&path, None).expect("a readable directory");
     assert!(overlay.applied.position.is_some());
@@ -255,7 +252,7 @@ proptest! {
         let expected = fingerprint(&reader);
         for kind in [EngineKind::Memory, EngineKind::RocksDb] {
             let data_dir = directory.path().join(format!("{kind:?}"));
-            prop_assert_eq!(import_and_find_problems(kind, &file, &data_dir), Vec::<String>::new());
+            prop_assert_eq!(import_member(kind, &file, &data_dir, &new_member()), Vec::<String>::new());
             let imported = OpenDirectory::open(&data_dir, None).expect("an intact directory").reader;
             prop_assert_eq!(fingerprint(&imported), expected.clone());
             prop_assert_eq!(imported.revision(), reader.revision());
