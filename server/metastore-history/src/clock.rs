@@ -49,14 +49,8 @@ impl RevisionClock {
         let object = self.registry.object(&event.pair)?;
         let renewed_ms =
             (object.name.resource == "leases").then(|| object.json()).and_then(|lease| {
-                Some(
-                    lease["spec"]["renewTime"]
-                        .as_str()?
-                        .parse::<jiff::Timestamp>()
-                        .ok()?
-                        .as_second()
-                        * 1000,
-                )
+                let time: jiff::Timestamp = lease["spec"]["renewTime"].as_str()?.parse().ok()?;
+                Some(time.as_second() * 1000)
             });
         // Ignore a Pod's `deletionTimestamp`: it is the end of the grace period, not the time of the write.
         let deleted_ms = object.deletion_ms().filter(|_| object.name.resource != "pods");

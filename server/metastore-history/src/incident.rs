@@ -235,16 +235,14 @@ impl Candidate {
 
 impl Detector {
     pub fn new(registry: Registry) -> Self {
-        let (incidents, anchors, incident_by_deleted_key, edits, routinely_edited, helm_releases) =
-            Default::default();
         Self {
             registry,
-            incidents,
-            anchors,
-            incident_by_deleted_key,
-            edits,
-            routinely_edited,
-            helm_releases,
+            incidents: Vec::new(),
+            anchors: HashMap::new(),
+            incident_by_deleted_key: HashMap::new(),
+            edits: HashMap::new(),
+            routinely_edited: HashSet::new(),
+            helm_releases: HashMap::new(),
         }
     }
 

@@ -82,13 +82,8 @@ pub async fn run(archiver: &Archiver) {
                 || now_ms() - *due_since_ms.get_or_insert(now_ms())
                     > intervals_ms(STANDBY_SNAPSHOT_DELAY_INTERVALS)
             {
-                take_snapshot(
-                    archiver,
-                    number,
-                    listing.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision()),
-                    &access_version,
-                )
-                .await?;
+                let oldest = listing.as_ref().map_or(0, |(timeline, _)| timeline.oldest_revision());
+                take_snapshot(archiver, number, oldest, &access_version).await?;
                 listing = Some(list(archiver, number).await?);
             }
             anyhow::Ok(())
@@ -368,19 +363,10 @@ fn expired_files(timelines: &[Timeline], cutoff_ms: i64, now_ms: i64) -> Vec<Vec
             // The retained change files must begin with a merged file. A small file may duplicate only a part of the
             // merged file before it, so deleting all files before a small file could lose revisions.
             Some(base) => {
-                let is_at_or_before_base = |file: &&crate::bucket::ChangeFile| {
-                    file.first_revision <= snapshots[base].revision + 1
-                };
-                (
-                    base,
-                    changes
-                        .iter()
-                        .take_while(is_at_or_before_base)
-                        .enumerate()
-                        .filter(|(_, file)| file.is_merged)
-                        .last()
-                        .map_or(0, |(position, _)| position),
-                )
+                let first_needed = snapshots[base].revision + 1;
+                let count =
+                    changes.iter().take_while(|file| file.first_revision <= first_needed).count();
+                (base, changes[..count].iter().rposition(|file| file.is_merged).unwrap_or(0))
             }
             None => (0, 0),
         };

@@ -193,10 +193,9 @@ async fn collect_versions(
                 if let Some(event) =
                     changes.events.into_iter().find(|event| event.pair.key == lookup.key)
                 {
-                    versions
-                        .last_mut()
-                        .into_iter()
-                        .for_each(|version| version.time_ms = changes.until_ms);
+                    if let Some(version) = versions.last_mut() {
+                        version.time_ms = changes.until_ms;
+                    }
                     previous = event.previous;
                 }
             }
