@@ -14,7 +14,9 @@ const PVC: &str = "persistentvolumeclaims/shop/data";
 const PV: &str = "persistentvolumes/disk";
 const WIDGET_CRD: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
 /// The Namespace `shop` in protobuf, deflated and framed in the storage format of Kubernetes 1.38.
-const COMPRESSED_NAMESPACE: &[u8] = b"\x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
+const COMPRESSED_NAMESPACE: &[u8] = b"\
+    \x00\x6b\x38\x73\x01\xaa\x06\x85\xff\x22\xcb\xb6\x28\x66\xe0\xe2\xe7\x62\x2a\x33\x14\
+    \xe2\xf4\x4b\xcc\x4d\x2d\x2e\x48\x4c\x4e\x15\xe2\xe6\xe2\xe4\x62\x29\xce\xc8\x2f\xd0\x62\x2c\x05\x00";
 
 fn volume(policy: &str, phase: &str) -> Value {
     let claim = json!({"namespace": "shop", "name": "data", "uid": PVC});
@@ -281,8 +283,13 @@ async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let stateful_set = |replicas: u32| {
-            let (policy, templates) = (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
-            json!({"spec": {"replicas": replicas, "persistentVolumeClaimRetentionPolicy": policy, "volumeClaimTemplates": templates}})
+            let (policy, templates) =
+                (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
+            json!({"spec": {
+                "replicas": replicas,
+                "persistentVolumeClaimRetentionPolicy": policy,
+                "volumeClaimTemplates": templates,
+            }})
         };
         setup.store("statefulsets/shop/db", stateful_set(1)).await;
         setup.store("statefulsets/shop/db", stateful_set(2)).await;
@@ -384,13 +391,15 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let release_secret = "secrets/default/sh.helm.release.v1.shop.v1";
         let status = |status: &str| json!({"metadata": {"labels": {"status": status}}});
-        let helm_object = || json!({"metadata": {"labels": {"app": "a"}, "annotations": {"meta.helm.sh/release-name": "shop"}}});
+        let annotations = json!({"meta.helm.sh/release-name": "shop"});
+        let metadata = json!({"labels": {"app": "a"}, "annotations": annotations});
         for namespace in ["default", "other", "third"] {
             setup.store(&format!("namespaces/{namespace}"), json!({})).await;
         }
         setup.store(release_secret, status("deployed")).await;
-        setup.store("deployments/shop/front", helm_object()).await;
-        setup.store(WIDGET_CRD, json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": helm_object()["metadata"]})).await;
+        setup.store("deployments/shop/front", json!({"metadata": metadata})).await;
+        let crd = json!({"spec": {"versions": [{"name": "v1"}]}, "metadata": metadata});
+        setup.store(WIDGET_CRD, crd).await;
         setup.store("example.com/widgets/other/w", json!({"apiVersion": "example.com/v1"})).await;
         setup.store("secrets/other/owned", owned_by("example.com/widgets/other/w")).await;
         setup.store("configmaps/third/unrelated", json!({})).await;
@@ -402,7 +411,12 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let incident_id = setup.remove("deployments/shop/front").await;
         let unrelated_id = setup.remove("configmaps/third/unrelated").await;
         setup.store("configmaps/shop/late", json!({})).await;
-        for path in [WIDGET_CRD, "example.com/widgets/other/w", "secrets/other/owned", "replicasets/shop/front-1"] {
+        for path in [
+            WIDGET_CRD,
+            "example.com/widgets/other/w",
+            "secrets/other/owned",
+            "replicasets/shop/front-1",
+        ] {
             setup.remove(path).await;
         }
         setup.store("namespaces/shop", terminating(json!({}))).await;
@@ -410,7 +424,11 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
             setup.remove(path).await;
         }
         let incidents = setup.incidents(&[]);
-        assert_eq!(incidents.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [unrelated_id, incident_id], "{incidents:?}");
+        assert_eq!(
+            incidents.iter().map(|(id, _)| *id).collect::<Vec<_>>(),
+            [unrelated_id, incident_id],
+            "{incidents:?}"
+        );
         assert_contains(&incidents[1].1, "deleted 8 objects in 3 namespaces");
         let file = setup.path("backup.db");
         setup.ctl(&["snapshot", "save", &file]);
@@ -421,10 +439,20 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         assert_contains(&text, "create      4");
         assert_contains(&text, "the same incident also deleted 4 objects");
         setup.assert_undo("crd/widgets.example.com --dry-run", 0, "secret other/owned");
-        setup.assert_undo(&format!("incident/{incident_id} --dry-run -l app=a --only=crds"), 0, "create      1");
+        setup.assert_undo(
+            &format!("incident/{incident_id} --dry-run -l app=a --only=crds"),
+            0,
+            "create      1",
+        );
         setup.undo(&format!("incident/{incident_id}"), 0);
-        assert_contains(&setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0, "deployed");
-        assert!(setup.exists("configmaps/shop/late").await && !setup.exists("replicasets/shop/front-0").await);
+        assert_contains(
+            &setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0,
+            "deployed",
+        );
+        assert!(
+            setup.exists("configmaps/shop/late").await
+                && !setup.exists("replicasets/shop/front-0").await
+        );
         assert!(!setup.exists("configmaps/third/unrelated").await);
         setup.assert_undo("rs/front-0 -n shop --dry-run", 0, "create      1");
         let log = setup.run(&["log", "deploy/front", "-n", "shop"]);
@@ -433,8 +461,16 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         setup.compact(incident_id + 1).await;
         setup.assert_undo(&format!("incident/{incident_id}"), 1, "use --from");
         let other = ArchiveFixture::with_shop_namespace().await;
-        other.assert_undo(&format!("incident/{incident_id} --dry-run --from={file}"), 3, "may not belong to this cluster");
-        assert!(!setup.undo(&format!("incident/{incident_id} --from={file}"), 0).contains("may not belong to this cluster"));
+        other.assert_undo(
+            &format!("incident/{incident_id} --dry-run --from={file}"),
+            3,
+            "may not belong to this cluster",
+        );
+        assert!(
+            !setup
+                .undo(&format!("incident/{incident_id} --from={file}"), 0)
+                .contains("may not belong to this cluster")
+        );
     })
     .await;
 }
