@@ -4,7 +4,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use metastore_proto::etcdserverpb::DefragmentRequest;
+use metastore_proto::etcdserverpb::{DefragmentRequest, RangeRequest};
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::member::free_port;
 use metastore_tests::raw_http::HttpRequest;
@@ -169,14 +169,52 @@ async fn oversized_http1_headers_are_rejected() {
     .await;
 }
 
-/// Slowloris: hundreds of requests that arrive byte by byte, and responses that are never read.
+/// Writes `count` values of 1 MiB under the prefix `large/`.
+async fn put_large_values(client: &Client, count: usize) {
+    for number in 0..count {
+        client.put(format!("large/{number}"), vec![b'v'; 1 << 20]).await.unwrap();
+    }
+}
+
+/// Encodes an HTTP/2 preface and `count` Range requests for the prefix `large/`. The flow control windows stay at
+/// their default of 64 KiB.
+fn list_requests(count: u32) -> Vec<u8> {
+    let request =
+        RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+    let mut bytes = client_preface();
+    for number in 0..count {
+        let stream = number * 2 + 1;
+        bytes.extend(range_headers(stream, 4));
+        bytes.extend(frame(0, 1, stream, &grpc_message(&request)));
+    }
+    bytes
+}
+
+/// Slowloris: hundreds of requests that arrive byte by byte, and clients that stop reading a response.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_clients_do_not_affect_other_clients() {
     with_test_timeout(async {
         const SLOW_CLIENTS: usize = 500;
+        const STALLED_READERS: usize = 8;
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
+        // Each response exceeds both the HTTP/2 flow control window and the socket buffers, so sending it blocks.
+        put_large_values(&client, 8).await;
+        let json = r#"{"key":"bGFyZ2Uv","range_end":"bGFyZ2Uw"}"#;
+        let gateway_request = format!(
+            "POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{json}",
+            json.len()
+        );
+        let requests = [list_requests(1), gateway_request.into_bytes()];
+        let mut stalled_readers = Vec::new();
+        for request in requests.iter().cycle().take(STALLED_READERS) {
+            let mut stream = connect(&member);
+            stream.write_all(request).unwrap();
+            // An error response would be shorter than this.
+            stream.read_exact(&mut [0; 4096]).expect("the server starts sending the list");
+            stalled_readers.push(stream);
+        }
         let partial_requests: [Vec<u8>; 4] = [
             b"POST /v3/kv/range HTTP/1.1\r\nHost: a\r\nContent-Length: 100000\r\n\r\n{\"key\":\""
                 .to_vec(),
@@ -199,7 +237,8 @@ async fn slow_clients_do_not_affect_other_clients() {
             assert_serves(&client, &format!("round {round}")).await;
         }
         assert_serves(&member.client(), "a new connection").await;
-        drop(slow_connections);
+        client.put("a", "2").await.unwrap();
+        drop((slow_connections, stalled_readers));
         member.assert_log_is_clean();
     })
     .await;
@@ -209,8 +248,6 @@ async fn slow_clients_do_not_affect_other_clients() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_list_responses_are_bounded() {
     with_test_timeout(async {
-        const VALUE_BYTES: usize = 1 << 20;
-        const KEYS: usize = 16;
         const LISTS: u32 = 200;
         let member = MemberBuilder::new(Binary::MetaStore)
             .flag("--client-max-inflight-bytes=33554432")
@@ -219,26 +256,10 @@ async fn unread_list_responses_are_bounded() {
             .await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        for number in 0..KEYS {
-            let key = format!("large/{number}");
-            client.put(key, vec![b'v'; VALUE_BYTES]).await.unwrap();
-        }
+        put_large_values(&client, 16).await;
         let rss_before = resident_bytes(&member);
-        let request = metastore_proto::etcdserverpb::RangeRequest {
-            key: "large/".into(),
-            range_end: "large0".into(),
-            ..Default::default()
-        };
-        let body = grpc_message(&request);
-        // The flow control windows stay at their default of 64 KiB.
-        let mut bytes = client_preface();
-        for number in 0..LISTS {
-            let stream = number * 2 + 1;
-            bytes.extend(range_headers(stream, 4));
-            bytes.extend(frame(0, 1, stream, &body));
-        }
         let mut stream = connect(&member);
-        stream.write_all(&bytes).unwrap();
+        stream.write_all(&list_requests(LISTS)).unwrap();
         let address = member.address();
         for round in 0..20 {
             let health = HttpRequest::new("GET", "/health").send(&address).await;
