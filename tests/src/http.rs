@@ -4,30 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use crate::raw_http::{HttpResponse, parse_head};
+
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpResponse {
-    /// The status code.
-    pub status: u16,
-    /// Headers, names in lower case.
-    pub headers: Vec<(String, String)>,
-    /// The body, with the transfer encoding removed.
-    pub body: Vec<u8>,
-}
-
-impl HttpResponse {
-    /// The value of a header; empty when it is missing.
-    pub fn header(&self, name: &str) -> &str {
-        self.headers.iter().find(|(other, _)| other == name).map_or("", |(_, value)| value)
-    }
-
-    /// The body as text.
-    pub fn text(&self) -> String {
-        String::from_utf8_lossy(&self.body).into_owned()
-    }
-}
 
 /// Sends a GET request to `host:port`.
 ///
@@ -60,17 +39,7 @@ fn parse(response: &[u8]) -> HttpResponse {
         .windows(4)
         .position(|window| window == b"\r\n\r\n")
         .expect("a response has headers");
-    let head = String::from_utf8_lossy(&response[..head_end]).into_owned();
-    let mut lines = head.lines();
-    let status = lines
-        .next()
-        .and_then(|line| line.split(' ').nth(1))
-        .and_then(|code| code.parse().ok())
-        .expect("a status line");
-    let headers: Vec<_> = lines
-        .filter_map(|line| line.split_once(':'))
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
-        .collect();
+    let (status, headers) = parse_head(&String::from_utf8_lossy(&response[..head_end]));
     let body = &response[head_end + 4..];
     let chunked =
         headers.iter().any(|(name, value)| name == "transfer-encoding" && value == "chunked");

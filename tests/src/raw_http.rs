@@ -70,23 +70,15 @@ impl HttpRequest {
         // A server that rejects the body may close the connection before reading all of it.
         let _ = stream.write_all(&self.body).await;
         let mut reader = BufReader::new(stream);
-        let mut lines = Vec::new();
+        let mut head = String::new();
         loop {
             let line = read_line(&mut reader).await;
-            match line.trim_end() {
-                "" => break,
-                line => lines.push(line.to_owned()),
+            if line.trim_end().is_empty() {
+                break;
             }
+            head.push_str(&line);
         }
-        let status = lines
-            .first()
-            .and_then(|line| line.split(' ').nth(1)?.parse().ok())
-            .unwrap_or_else(|| panic!("no status line: {lines:?}"));
-        let headers = lines[1..]
-            .iter()
-            .filter_map(|line| line.split_once(':'))
-            .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()))
-            .collect();
+        let (status, headers) = parse_head(&head);
         HttpStream { status, headers, reader, line_buffer: Vec::new() }
     }
 
@@ -96,6 +88,16 @@ impl HttpRequest {
         let body = stream.read_body(self.method == "HEAD").await;
         HttpResponse { status: stream.status, headers: stream.headers, body }
     }
+}
+
+/// Parses the status code and the headers of a response. Converts header names to lower case.
+pub(crate) fn parse_head(head: &str) -> (u16, Vec<(String, String)>) {
+    let mut lines = head.lines();
+    let status = lines.next().and_then(|line| line.split(' ').nth(1)?.parse().ok());
+    let headers = lines
+        .filter_map(|line| line.split_once(':'))
+        .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned()));
+    (status.unwrap_or_else(|| panic!("no status line: {head:?}")), headers.collect())
 }
 
 async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
@@ -111,7 +113,7 @@ async fn read_line(reader: &mut BufReader<TcpStream>) -> String {
 }
 
 /// A complete response.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HttpResponse {
     /// Status.
     pub status: u16,

@@ -22,7 +22,7 @@ async fn debug_vars_and_profiles_are_served() {
     assert_eq!(variables["raft.status"]["raftState"], "StateLeader");
     assert!(variables["file_descriptor_limit"].as_u64() > Some(0));
     let post_response = http::request(&member.address(), "POST", "/debug/vars", "");
-    assert_eq!((post_response.status, post_response.header("allow")), (405, "GET"));
+    assert_eq!((post_response.status, post_response.header("allow")), (405, Some("GET")));
 
     let index = http::get(&member.address(), "/debug/pprof/");
     assert!(index.text().contains("profile"), "{}", index.text());

@@ -34,7 +34,7 @@ fn scrape(member: &Member) -> BTreeMap<String, Family> {
     assert_eq!(response.status, 200, "{}", response.text());
     assert_eq!(
         response.header("content-type"),
-        "text/plain; version=0.0.4; charset=utf-8; escaping=underscores"
+        Some("text/plain; version=0.0.4; charset=utf-8; escaping=underscores")
     );
     exposition::parse(&response.text())
 }
