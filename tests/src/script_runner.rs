@@ -17,6 +17,7 @@ use pb::watch_request::RequestUnion;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::client::{Client, decode};
@@ -74,18 +75,10 @@ impl std::fmt::Display for Difference {
 ///
 /// Returns the first [`Difference`]. The histories may have diverged, so do not reuse the stores.
 pub async fn compare(stores: &mut [Store], script: &str) -> Result<(), Box<Difference>> {
-    let start_revisions = join_all(stores.iter_mut().map(Store::reset)).await;
-    let start_revision = start_revisions[0].clone();
-    check(
-        stores,
-        "(reset)",
-        "(reset)",
-        &start_revisions
-            .iter()
-            .map(|start_revision| format!("{start_revision:?}"))
-            .collect::<Vec<_>>(),
-    )?;
-    let start_revision = start_revision.expect("the first store can be reset");
+    let resets = join_all(stores.iter_mut().map(Store::reset)).await;
+    let responses: Vec<_> = resets.iter().map(|result| format!("{result:?}")).collect();
+    check(stores, "(reset)", "(reset)", &responses)?;
+    let start_revision = *resets[0].as_ref().expect("the first store can be reset");
 
     let mut executed_steps = String::new();
     for text in split(script) {
@@ -177,101 +170,81 @@ impl Store {
     }
 
     /// Removes all keys, leases, alarms and watchers, and returns the resulting revision.
-    async fn reset(&mut self) -> Result<i64, String> {
+    async fn reset(&mut self) -> Result<i64, Status> {
         self.streams.clear();
         let mut client = self.client.clone();
-        let to_message = |status: Status| status.to_string();
         let list_request = pb::AlarmRequest::default();
-        let active_alarms = client.maintenance.alarm(list_request).await.map_err(to_message)?;
+        let active_alarms = client.maintenance.alarm(list_request).await?;
         for alarm in active_alarms.into_inner().alarms {
             let request = pb::AlarmRequest {
                 action: pb::alarm_request::AlarmAction::Deactivate as i32,
                 member_id: alarm.member_id,
                 alarm: alarm.alarm,
             };
-            client.maintenance.alarm(request).await.map_err(to_message)?;
+            client.maintenance.alarm(request).await?;
         }
-        let leases =
-            client.lease.lease_leases(pb::LeaseLeasesRequest {}).await.map_err(to_message)?;
+        let leases = client.lease.lease_leases(pb::LeaseLeasesRequest {}).await?;
         for lease in leases.into_inner().leases {
             let request = pb::LeaseRevokeRequest { id: lease.id };
-            client.lease.lease_revoke(request).await.map_err(to_message)?;
+            client.lease.lease_revoke(request).await?;
         }
         let all = Bytes::from_static(b"\0");
         let request = pb::DeleteRangeRequest { key: all.clone(), range_end: all, prev_kv: false };
-        let response = client.kv.delete_range(request).await.map_err(to_message)?;
+        let response = client.kv.delete_range(request).await?;
         Ok(crate::client::revision(response.into_inner().header))
     }
 
-    /// Sends one request and describes its response.
+    /// Sends one request and describes its response or error.
     async fn execute(&mut self, step: Step) -> String {
-        let mut client = self.client.clone();
-        match step {
-            Step::Range(request) => {
-                describe_result(client.kv.range(request).await, describe_range_response)
-            }
-            Step::RangeStream(request) => range_stream(client, request).await,
-            Step::Put(request) => {
-                describe_result(client.kv.put(request).await, describe_put_response)
-            }
+        self.try_execute(step).await.unwrap_or_else(|status| describe_error(&status))
+    }
+
+    async fn try_execute(&mut self, step: Step) -> Result<String, Status> {
+        let Client { mut kv, mut lease, mut cluster, mut maintenance, channel, .. } =
+            self.client.clone();
+        Ok(match step {
+            Step::Range(request) => describe_range_response(kv.range(request).await?.into_inner()),
+            Step::RangeStream(request) => range_stream(&self.client, request).await?,
+            Step::Put(request) => describe_put_response(kv.put(request).await?.into_inner()),
             Step::Delete(request) => {
-                describe_result(client.kv.delete_range(request).await, describe_delete_response)
+                describe_delete_response(kv.delete_range(request).await?.into_inner())
             }
-            Step::Txn(request) => {
-                describe_result(client.kv.txn(request).await, describe_txn_response)
-            }
+            Step::Txn(request) => describe_txn_response(kv.txn(request).await?.into_inner()),
             Step::Compact(request) => {
-                let response = client.kv.compact(request).await;
-                if response.is_ok() {
-                    wait_for_compaction(&self.client, request.revision).await;
-                }
-                describe_result(response, |response| describe_header(response.header))
+                let response = kv.compact(request).await?.into_inner();
+                wait_for_compaction(&self.client, request.revision).await;
+                describe_header(response.header)
             }
             Step::Grant(request) => {
-                describe_result(client.lease.lease_grant(request).await, |response| {
-                    let id =
-                        if request.id == 0 { "generated".into() } else { response.id.to_string() };
-                    assert!(request.id != 0 || response.id > 0, "a generated lease ID is positive");
-                    format!(
-                        "{} id={id} ttl={} {}",
-                        describe_header(response.header),
-                        response.ttl,
-                        response.error
-                    )
-                })
+                let response = lease.lease_grant(request).await?.into_inner();
+                let id = if request.id == 0 { "generated".into() } else { response.id.to_string() };
+                assert!(request.id != 0 || response.id > 0, "a generated lease ID is positive");
+                let header = describe_header(response.header);
+                format!("{header} id={id} ttl={} {}", response.ttl, response.error)
             }
             Step::Revoke(request) => {
-                describe_result(client.lease.lease_revoke(request).await, |response| {
-                    describe_header(response.header)
-                })
+                describe_header(lease.lease_revoke(request).await?.into_inner().header)
             }
-            Step::TimeToLive(request) => describe_result(
-                client.lease.lease_time_to_live(request).await,
-                describe_time_to_live,
-            ),
-            Step::Leases => describe_result(
-                client.lease.lease_leases(pb::LeaseLeasesRequest {}).await,
-                |response| {
-                    let ids: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
-                    format!("{} {ids:?}", describe_header(response.header))
-                },
-            ),
-            Step::KeepAlive(request) => keep_alive(client, request).await,
+            Step::TimeToLive(request) => {
+                describe_time_to_live(lease.lease_time_to_live(request).await?.into_inner())
+            }
+            Step::Leases => {
+                let response = lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
+                let ids: Vec<_> = response.leases.iter().map(|lease| lease.id).collect();
+                format!("{} {ids:?}", describe_header(response.header))
+            }
+            Step::KeepAlive(request) => keep_alive(&self.client, request).await?,
             Step::HashKv(request) => {
-                describe_result(client.maintenance.hash_kv(request).await, |response| {
-                    format!(
-                        "{} hash={} compact={} at={}",
-                        describe_header(response.header),
-                        response.hash,
-                        response.compact_revision,
-                        response.hash_revision
-                    )
-                })
+                let response = maintenance.hash_kv(request).await?.into_inner();
+                format!(
+                    "{} hash={} compact={} at={}",
+                    describe_header(response.header),
+                    response.hash,
+                    response.compact_revision,
+                    response.hash_revision
+                )
             }
-            Step::Status => describe_result(
-                client.maintenance.status(pb::StatusRequest::default()).await,
-                describe_status_response,
-            ),
+            Step::Status => describe_status_response(self.client.status().await?),
             Step::Watch { stream, request } => self.watch(stream, request).await,
             Step::Cancel { stream, id } => {
                 let request = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id });
@@ -287,71 +260,53 @@ impl Store {
             }
             Step::Settle => String::new(),
             Step::Members(request) => {
-                describe_result(client.cluster.member_list(request).await, |response| {
-                    describe_members(self.member, response.header, &response.members)
-                })
+                let response = cluster.member_list(request).await?.into_inner();
+                describe_members(self.member, response.header, &response.members)
             }
             Step::MemberAdd(request) => {
-                describe_result(client.cluster.member_add(request).await, |response| {
-                    let added = response.member.iter().map(|member| {
-                        format!("{:?} learner={}", member.peer_ur_ls, member.is_learner)
-                    });
-                    format!(
-                        "added {:?} {}",
-                        added.collect::<Vec<_>>(),
-                        describe_members(self.member, response.header, &response.members)
-                    )
-                })
+                let response = cluster.member_add(request).await?.into_inner();
+                let added = response.member.map(|member| (member.peer_ur_ls, member.is_learner));
+                let members = describe_members(self.member, response.header, &response.members);
+                format!("added (peer URLs, learner)={added:?} {members}")
             }
             Step::MemberRemove(request) => {
-                describe_result(client.cluster.member_remove(request).await, |response| {
-                    describe_members(self.member, response.header, &response.members)
-                })
+                let response = cluster.member_remove(request).await?.into_inner();
+                describe_members(self.member, response.header, &response.members)
             }
             Step::MemberPromote(request) => {
-                describe_result(client.cluster.member_promote(request).await, |response| {
-                    describe_members(self.member, response.header, &response.members)
-                })
+                let response = cluster.member_promote(request).await?.into_inner();
+                describe_members(self.member, response.header, &response.members)
             }
             Step::MemberUpdate(request) => {
-                describe_result(client.cluster.member_update(request).await, |response| {
-                    describe_members(self.member, response.header, &response.members)
-                })
+                let response = cluster.member_update(request).await?.into_inner();
+                describe_members(self.member, response.header, &response.members)
             }
             Step::MoveLeader(request) => {
-                describe_result(client.maintenance.move_leader(request).await, |response| {
-                    describe_header(response.header)
-                })
+                describe_header(maintenance.move_leader(request).await?.into_inner().header)
             }
             Step::Alarm(request) => {
-                let member = self.member;
-                describe_result(client.maintenance.alarm(request).await, |response| {
-                    let mut alarms: Vec<_> = response
-                        .alarms
-                        .iter()
-                        .map(|alarm| format!("{}:{}", alarm_member(alarm, member), alarm.alarm))
-                        .collect();
-                    alarms.sort();
-                    format!("{} {alarms:?}", describe_header(response.header))
-                })
+                let response = maintenance.alarm(request).await?.into_inner();
+                let mut alarms: Vec<_> = response
+                    .alarms
+                    .iter()
+                    .map(|alarm| format!("{}:{}", alarm_member(alarm, self.member), alarm.alarm))
+                    .collect();
+                alarms.sort();
+                format!("{} {alarms:?}", describe_header(response.header))
             }
             Step::Downgrade(request) => {
-                let result = client.maintenance.downgrade(request.clone()).await;
-                if result.is_ok() && request.action() == DowngradeAction::Enable {
-                    wait_for_lower_version(&client, request.version).await;
+                let response = maintenance.downgrade(request.clone()).await?.into_inner();
+                if request.action() == DowngradeAction::Enable {
+                    wait_for_lower_version(&self.client, request.version).await;
                 }
-                describe_result(result, |response| {
-                    format!("{} version={}", describe_header(response.header), response.version)
-                })
+                format!("{} version={}", describe_header(response.header), response.version)
             }
             Step::Defragment => {
                 let request = pb::DefragmentRequest::default();
-                describe_result(client.maintenance.defragment(request).await, |response| {
-                    describe_header(response.header)
-                })
+                describe_header(maintenance.defragment(request).await?.into_inner().header)
             }
-            Step::Raw { path, message } => send_raw(client, &path, message).await,
-        }
+            Step::Raw { path, message } => send_raw(channel, &path, message).await,
+        })
     }
 
     /// Creates a watcher and waits for the response, so that later steps are ordered after it.
@@ -415,24 +370,17 @@ impl WatchStream {
         }));
         let log = received.clone();
         let reader = tokio::spawn(async move {
-            let close_reason =
-                match client.watch.watch(UnboundedReceiverStream::new(receiver)).await {
-                    Err(status) => describe_error(&status),
-                    Ok(response) => {
-                        let mut responses = response.into_inner();
-                        loop {
-                            match responses.message().await {
-                                Ok(Some(response)) => {
-                                    let mut log = log.lock();
-                                    log.responses.push(response);
-                                    log.last_activity = Instant::now();
-                                }
-                                Ok(None) => break "ended".to_owned(),
-                                Err(status) => break describe_error(&status),
-                            }
-                        }
-                    }
-                };
+            let read = async {
+                let requests = UnboundedReceiverStream::new(receiver);
+                let mut responses = client.watch.watch(requests).await?.into_inner();
+                while let Some(response) = responses.message().await? {
+                    let mut log = log.lock();
+                    log.responses.push(response);
+                    log.last_activity = Instant::now();
+                }
+                Ok::<_, Status>("ended".to_owned())
+            };
+            let close_reason = read.await.unwrap_or_else(|status| describe_error(&status));
             log.lock().close_reason = Some(close_reason);
         });
         Self { requests, received, reader }
@@ -561,16 +509,6 @@ fn describe_event(event: &mvccpb::Event, pair: &KeyValue) -> String {
     }
 }
 
-fn describe_result<T>(
-    response: Result<tonic::Response<T>, Status>,
-    describe: impl FnOnce(T) -> String,
-) -> String {
-    match response {
-        Ok(response) => describe(response.into_inner()),
-        Err(status) => describe_error(&status),
-    }
-}
-
 fn describe_error(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
 }
@@ -635,18 +573,12 @@ fn describe_range_response(response: pb::RangeResponse) -> String {
 
 /// Describes the merged RangeStream response. Message boundaries are unspecified, but only the last message may set
 /// `header`, `count` and `more`.
-async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
-    let mut messages = match client.kv.range_stream(request).await {
-        Err(status) => return describe_error(&status),
-        Ok(response) => response.into_inner(),
-    };
+async fn range_stream(client: &Client, request: pb::RangeRequest) -> Result<String, Status> {
+    let mut messages = client.kv.clone().range_stream(request).await?.into_inner();
     let mut merged = pb::RangeResponse::default();
     let mut text = String::new();
     while let Some(message) = messages.next().await {
-        let part = match message {
-            Err(status) => return describe_error(&status),
-            Ok(message) => message.range_response.unwrap_or_default(),
-        };
+        let part = message?.range_response.unwrap_or_default();
         if merged.header.is_some() {
             text.push_str("extra message after the final one; ");
         }
@@ -655,7 +587,7 @@ async fn range_stream(mut client: Client, request: pb::RangeRequest) -> String {
         merged.more = part.more;
         merged.kvs.extend(part.kvs);
     }
-    text + &describe_range_response(merged)
+    Ok(text + &describe_range_response(merged))
 }
 
 fn describe_put_response(response: pb::PutResponse) -> String {
@@ -712,22 +644,16 @@ fn describe_time_to_live(response: pb::LeaseTimeToLiveResponse) -> String {
     )
 }
 
-async fn keep_alive(mut client: Client, request: pb::LeaseKeepAliveRequest) -> String {
+async fn keep_alive(client: &Client, request: pb::LeaseKeepAliveRequest) -> Result<String, Status> {
     // Keep the request stream open until the response arrives.
     let (sender, receiver) = mpsc::unbounded_channel();
     let _ = sender.send(request);
-    let response = match client.lease.lease_keep_alive(UnboundedReceiverStream::new(receiver)).await
-    {
-        Err(status) => return describe_error(&status),
-        Ok(response) => response.into_inner().message().await,
+    let requests = UnboundedReceiverStream::new(receiver);
+    let mut responses = client.lease.clone().lease_keep_alive(requests).await?.into_inner();
+    let Some(response) = responses.message().await? else {
+        return Ok("ended".into());
     };
-    match response {
-        Err(status) => describe_error(&status),
-        Ok(None) => "ended".into(),
-        Ok(Some(response)) => {
-            format!("{} id={} ttl={}", describe_header(response.header), response.id, response.ttl)
-        }
-    }
+    Ok(format!("{} id={} ttl={}", describe_header(response.header), response.id, response.ttl))
 }
 
 fn alarm_member(alarm: &pb::AlarmMember, member_id: u64) -> String {
@@ -798,8 +724,8 @@ fn describe_members(
 }
 
 /// Sends arbitrary bytes as a message. Returns only the status code, since error texts differ between gRPC libraries.
-async fn send_raw(client: Client, path: &str, message: Bytes) -> String {
-    let mut grpc = tonic::client::Grpc::new(client.channel);
+async fn send_raw(channel: Channel, path: &str, message: Bytes) -> String {
+    let mut grpc = tonic::client::Grpc::new(channel);
     if let Err(failure) = grpc.ready().await {
         return format!("no connection: {failure}");
     }
