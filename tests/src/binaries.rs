@@ -88,28 +88,24 @@ pub fn strace() -> PathBuf {
 /// `None` if that fails; the script prints the reason.
 pub fn browser_driver() -> Option<PathBuf> {
     static DRIVER: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let install = || {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tools/install-browser.sh");
-        let mut command = Command::new("bash");
-        let output = command.arg(script).stderr(std::process::Stdio::inherit()).output().ok()?;
-        let dir = String::from_utf8(output.stdout).ok()?;
-        let dir = dir.lines().last().filter(|_| output.status.success())?;
-        Some(Path::new(dir).join("chromedriver"))
-    };
+    let install = || Some(try_installer("tools/install-browser.sh")?.join("chromedriver"));
     DRIVER.get_or_init(install).clone()
 }
 
-/// Runs an install script, and returns the directory that it prints on its last line.
 fn run_installer(script: &str) -> PathBuf {
+    try_installer(script).unwrap_or_else(|| panic!("tests/{script} failed: run it to see why"))
+}
+
+/// Runs an install script. Returns the directory that it prints on its last line, or `None` if it fails.
+fn try_installer(script: &str) -> Option<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join(script);
     let output = Command::new("bash")
         .arg(&script)
         .stderr(std::process::Stdio::inherit())
         .output()
         .expect("bash is needed to install the test tools");
-    assert!(output.status.success(), "{} failed: run it by hand to see why", script.display());
-    let text = String::from_utf8(output.stdout).expect("the script prints a path");
-    PathBuf::from(text.lines().last().expect("the script prints the directory last"))
+    let text = String::from_utf8_lossy(&output.stdout);
+    text.lines().last().filter(|_| output.status.success()).map(PathBuf::from)
 }
 
 /// `target/<profile>/metastore`, or `METASTORE_BIN` if set. Our other binaries are in the same directory.

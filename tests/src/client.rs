@@ -52,11 +52,6 @@ impl Client {
     /// Creates a TLS client for `host:port` that connects lazily.
     pub fn tls(address: &str, config: Arc<ClientConfig>) -> Self {
         let name = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        Self::tls_with_server_name(address, name, config)
-    }
-
-    /// Like [`tls`](Self::tls), with an explicit server name.
-    pub fn tls_with_server_name(address: &str, name: &str, config: Arc<ClientConfig>) -> Self {
         let name = ServerName::try_from(name.to_owned()).expect("a valid server name");
         let connector = TlsConnector::from(config);
         let target = address.to_owned();

@@ -165,11 +165,11 @@ impl History {
     }
 
     fn check_acknowledged(&self, applied: &HashMap<Value, &Change>) -> Result<(), String> {
-        let deletes: HashMap<(i64, &str), ()> = self
+        let deletes: HashSet<(i64, &str)> = self
             .events
             .iter()
             .filter(|change| change.value.is_none())
-            .map(|change| ((change.revision, change.key.as_str()), ()))
+            .map(|change| (change.revision, change.key.as_str()))
             .collect();
         for operation in &self.operations {
             let contradicts_events = match operation.action {
@@ -181,7 +181,7 @@ impl History {
                     applied.contains_key(&value)
                 }
                 Action::Delete { response: Some((true, revision)) } => {
-                    !deletes.contains_key(&(revision, operation.key.as_str()))
+                    !deletes.contains(&(revision, operation.key.as_str()))
                 }
                 _ => false,
             };
@@ -502,7 +502,8 @@ mod tests {
             key: "k".into(),
             value: Some(value),
             created: revision == 2,
-            previous: None,
+            // The watch tests write the values 1, 2, 3 in order.
+            previous: (value > 1).then(|| value - 1),
         }
     }
 
@@ -587,30 +588,10 @@ mod tests {
     }
 
     fn check_responses(responses: Vec<(i64, Vec<Change>)>) -> Result<(), String> {
-        let with_prev_kv = |mut change: Change, previous| {
-            change.previous = previous;
-            change
-        };
-        let events = vec![
-            change(2, 1),
-            with_prev_kv(change(3, 2), Some(1)),
-            with_prev_kv(change(4, 3), Some(2)),
-        ];
+        let events = vec![change(2, 1), change(3, 2), change(4, 3)];
         let responses = responses
             .into_iter()
-            .map(|(revision, changes)| {
-                // Fill in the previous values, which the test cases omit.
-                let changes = changes
-                    .into_iter()
-                    .map(|mut received: Change| {
-                        let event_at_revision =
-                            events.iter().find(|event| event.revision == received.revision);
-                        received.previous = event_at_revision.and_then(|event| event.previous);
-                        received
-                    })
-                    .collect();
-                WatchBatch { revision, changes }
-            })
+            .map(|(revision, changes)| WatchBatch { revision, changes })
             .collect();
         let watch = WatchRecord {
             prefix: "k".into(),

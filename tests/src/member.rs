@@ -1,6 +1,5 @@
 //! One real server process.
 
-use std::collections::BTreeSet;
 use std::net::TcpStream;
 use std::ops::Range;
 use std::os::linux::net::SocketAddrExt;
@@ -297,7 +296,7 @@ impl MemberBuilder {
             has_new_data_dir: false,
             expected_to_fail: false,
         };
-        member.launch();
+        member.respawn();
         member
     }
 
@@ -382,7 +381,8 @@ impl Member {
         self.builder.dir.path().join(format!("log-{}.txt", self.start_count))
     }
 
-    fn launch(&mut self) {
+    /// Like [`restart`](Self::restart), without waiting for readiness, which may require other members to start.
+    pub fn respawn(&mut self) {
         assert!(self.child.is_none(), "{} is already running", self.builder.name);
         self.start_count += 1;
         self.has_new_data_dir = !self.builder.data_dir.exists();
@@ -501,13 +501,8 @@ impl Member {
 
     /// Starts the process again with the same flags, ports and data.
     pub async fn restart(&mut self) {
-        self.launch();
+        self.respawn();
         self.ready().await;
-    }
-
-    /// Like [`restart`](Self::restart), without waiting for readiness, which may require other members to start.
-    pub fn respawn(&mut self) {
-        self.launch();
     }
 
     /// Adds a flag for the next start.
@@ -563,9 +558,4 @@ impl Drop for Member {
             }
         }
     }
-}
-
-/// Returns the IDs of `members`, for comparing member lists.
-pub fn ids(members: &[metastore_proto::etcdserverpb::Member]) -> BTreeSet<u64> {
-    members.iter().map(|member| member.id).collect()
 }

@@ -7,7 +7,6 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER_FLAGS};
 use metastore_tests::load::{Load, LoadOptions};
-use metastore_tests::member::ids;
 use metastore_tests::relay::Link;
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually, scaled_timeout};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -66,8 +65,8 @@ async fn a_cluster_grows_from_one_to_three_and_back_under_load() {
                 .await;
             eprintln!("the removed member exited with {status}");
             load.wait_for_progress(PROGRESS_WRITES, "writes succeed after scaling down").await;
-            let remaining = ids(&cluster.members[0].client().members().await.unwrap());
-            assert!(!remaining.contains(&id));
+            let remaining = cluster.members[0].client().members().await.unwrap();
+            assert!(remaining.iter().all(|member| member.id != id));
         }
         load.stop_and_check().await;
     })
