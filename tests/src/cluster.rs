@@ -62,10 +62,8 @@ impl ClusterOptions {
     fn member_builder(&self, index: usize) -> (MemberBuilder, Option<Relay>) {
         let mut builder = MemberBuilder::new(self.binary)
             .name(&format!("m{index}"))
-            .executable(self.executable.clone());
-        for flag in &self.flags {
-            builder = builder.flag(flag.clone());
-        }
+            .executable(self.executable.clone())
+            .flags(&self.flags);
         if let Some(delay) = self.sync_delay {
             builder = builder.sync_delay(delay);
         }
@@ -94,10 +92,7 @@ impl Cluster {
     pub async fn start_with_options(options: ClusterOptions, size: usize) -> Self {
         let (builders, relays): (Vec<_>, Vec<_>) =
             (0..size).map(|index| options.member_builder(index)).unzip();
-        let peers: Vec<_> = builders
-            .iter()
-            .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-            .collect();
+        let peers: Vec<_> = builders.iter().map(MemberBuilder::initial_cluster_entry).collect();
         let members = builders.into_iter();
         let members = members.map(|builder| builder.initial_cluster(peers.clone()).spawn());
         let mut cluster = Self {
@@ -171,12 +166,8 @@ impl Cluster {
         let request =
             pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: learner };
         let response = eventually("the member is added", CLUSTER_TIMEOUT, || async {
-            client
-                .cluster
-                .clone()
-                .member_add(request.clone())
-                .await
-                .map_err(|error| error.to_string())
+            let result = client.cluster.clone().member_add(request.clone()).await;
+            result.map_err(|error| error.to_string())
         })
         .await
         .into_inner();

@@ -126,6 +126,12 @@ impl MemberBuilder {
         self
     }
 
+    /// Adds several arguments.
+    pub fn flags(mut self, arguments: &[impl AsRef<str>]) -> Self {
+        self.arguments.extend(arguments.iter().map(|argument| argument.as_ref().to_owned()));
+        self
+    }
+
     /// Uses an `https` client URL. Pass the certificate with flags.
     pub fn client_tls(mut self) -> Self {
         self.client_scheme = "https";
@@ -235,6 +241,11 @@ impl MemberBuilder {
     pub fn peer_url(&self) -> String {
         let address = self.relay.clone().unwrap_or_else(|| self.peer_address());
         format!("{}://{address}", self.peer_scheme)
+    }
+
+    /// The member's name and peer URL, as listed in `--initial-cluster`.
+    pub fn initial_cluster_entry(&self) -> (String, String) {
+        (self.name.clone(), self.peer_url())
     }
 
     /// The member's name.

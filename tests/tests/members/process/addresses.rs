@@ -45,8 +45,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         let _black_holes = builders.each_ref().map(|builder| {
             [builder.peer_address(), builder.client_address()].map(resolve).map(black_hole)
         });
-        let peers =
-            builders.each_ref().map(|peer| (peer.member_name().to_owned(), peer.peer_url()));
+        let peers = builders.each_ref().map(MemberBuilder::initial_cluster_entry);
         let mut members = builders.map(|builder| builder.initial_cluster(peers.to_vec()).spawn());
         members[0].ready().await;
         assert!(can_put(&to_localhost(members[0].endpoint()), &[]).await);

@@ -84,9 +84,7 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
             MemberBuilder::new(server_under_test()).name("m0").data_dir(outsider.data_dir());
         let second = MemberBuilder::new(server_under_test()).name("m1");
         let third = MemberBuilder::new(server_under_test()).name("m2");
-        let peers: Vec<_> = [&first, &second, &third]
-            .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-            .to_vec();
+        let peers = [&first, &second, &third].map(MemberBuilder::initial_cluster_entry).to_vec();
         let _first = first.initial_cluster(peers.clone()).spawn();
         let mut second = second.initial_cluster(peers.clone()).spawn();
         let mut third = third.initial_cluster(peers).spawn();

@@ -161,10 +161,7 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
         let silent_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let silent_url = format!("http://{}", silent_peer.local_addr().unwrap());
         let builder = MemberBuilder::new(Binary::MetaStore);
-        let cluster = vec![
-            (builder.member_name().to_owned(), builder.peer_url()),
-            ("silent".to_owned(), silent_url),
-        ];
+        let cluster = vec![builder.initial_cluster_entry(), ("silent".to_owned(), silent_url)];
         let peer_address = builder.peer_address();
         let member = builder.initial_cluster(cluster).spawn();
         let (_probe, _) = silent_peer.accept().await.unwrap();
@@ -479,12 +476,9 @@ async fn a_cluster_grows_by_one_member_every_five_seconds() {
                     add_voter(&members[number - 1].client(), builder.peer_url()).await;
                 add_response
                     .unwrap_or_else(|status| panic!("{binary:?}: member {number}: {status}"));
-                let mut initial_cluster: Vec<_> = members
-                    .iter()
-                    .map(|member| member.builder())
-                    .map(|builder| (builder.member_name().to_owned(), builder.peer_url()))
-                    .collect();
-                initial_cluster.push((builder.member_name().to_owned(), builder.peer_url()));
+                let mut initial_cluster: Vec<_> =
+                    members.iter().map(|member| member.builder().initial_cluster_entry()).collect();
+                initial_cluster.push(builder.initial_cluster_entry());
                 members.push(builder.joining(initial_cluster).start().await);
             }
         }

@@ -586,10 +586,7 @@ pub(crate) async fn corrupt_member() -> Member {
 }
 
 async fn single_member(flags: &[&str]) -> Member {
-    let builder = flags
-        .iter()
-        .fold(MemberBuilder::new(Binary::MetaStore), |builder, flag| builder.flag(*flag));
-    let member = builder.start().await;
+    let member = MemberBuilder::new(Binary::MetaStore).flags(flags).start().await;
     fill(&member).await;
     member
 }
@@ -744,11 +741,7 @@ async fn wrong_options_are_not_mistaken_for_corruption() {
             (&[&*wal_flag, "--engine=memory"], "start with --engine=rocksdb"),
         ] {
             let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
-            let (status, log) = flags
-                .iter()
-                .fold(builder, |builder, flag| builder.flag(*flag))
-                .run_until_exit()
-                .await;
+            let (status, log) = builder.flags(flags).run_until_exit().await;
             assert!(!status.success() && log.contains(advice), "{log}");
         }
         member.restart().await;
