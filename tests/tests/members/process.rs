@@ -45,6 +45,12 @@ async fn with_test_timeout(test: impl Future<Output = ()>) {
     metastore_tests::with_test_timeout(TEST_TIMEOUT, test).await;
 }
 
+/// Awaits `future`, and panics if that takes longer than `seconds`, scaled by [`scaled_timeout`].
+async fn within_secs<T>(seconds: u64, condition: &str, future: impl Future<Output = T>) -> T {
+    let result = tokio::time::timeout(scaled_timeout(Duration::from_secs(seconds)), future).await;
+    result.unwrap_or_else(|_| panic!("timed out waiting until {condition}"))
+}
+
 /// etcd's systemd units use `Type=notify`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
@@ -191,13 +197,6 @@ fn assert_graceful_exit(status: std::process::ExitStatus) {
     assert!(status.success() || server_under_test() == Binary::Etcd, "{status}");
 }
 
-/// Returns the time from `since` until a member other than `old_leader` is the leader.
-async fn time_to_new_leader(cluster: &Cluster, old_leader: usize, since: Instant) -> Duration {
-    let (leader, _) = cluster.leader_except(Some(old_leader)).await;
-    assert_ne!(leader, old_leader);
-    since.elapsed()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
     with_test_timeout(async {
@@ -206,7 +205,9 @@ async fn a_killed_leader_is_replaced_within_a_few_election_timeouts() {
         for _ in 0..4 {
             let leader = cluster.leader().await;
             cluster.members[leader].kill();
-            times.push(time_to_new_leader(&cluster, leader, Instant::now()).await);
+            let killed_at = Instant::now();
+            assert_ne!(cluster.leader().await, leader);
+            times.push(killed_at.elapsed());
             cluster.members[leader].restart().await;
             cluster.members[leader].wait_until_serving().await;
         }
@@ -277,10 +278,10 @@ async fn without_quorum_only_serializable_reads_succeed() {
         cluster.members[2].kill();
         let quorum_lost_at = Instant::now();
 
-        let status = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
-            .await
-            .expect("a stream with hasleader fails without a leader")
-            .unwrap_err();
+        let status =
+            within_secs(10, "a stream with hasleader fails without a leader", watch.message())
+                .await
+                .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert_eq!(status.message(), "etcdserver: no leader");
 
@@ -296,18 +297,16 @@ async fn without_quorum_only_serializable_reads_succeed() {
 
         // Without `hasleader`, a write blocks for etcd's request timeout of seven seconds.
         let start = Instant::now();
-        let status =
-            tokio::time::timeout(scaled_timeout(Duration::from_secs(12)), client.put("a", "2"))
-                .await
-                .expect("a write without quorum times out")
-                .unwrap_err();
+        let status = within_secs(12, "a write without quorum times out", client.put("a", "2"))
+            .await
+            .unwrap_err();
         assert_eq!(status.code(), tonic::Code::DeadlineExceeded, "{status}");
         assert_eq!(status.message(), "context deadline exceeded");
         assert!(start.elapsed() > Duration::from_secs(5), "gave up after {:?}", start.elapsed());
-        let status = tokio::time::timeout(scaled_timeout(Duration::from_secs(12)), client.get("a"))
-            .await
-            .expect("a linearizable read without quorum times out")
-            .unwrap_err();
+        let status =
+            within_secs(12, "a linearizable read without quorum times out", client.get("a"))
+                .await
+                .unwrap_err();
         assert_eq!(status.code(), tonic::Code::Unavailable);
         assert!(status.message().starts_with("etcdserver: request timed out"), "{status}");
         // The member sees that its peers are disconnected, so it rejects additions and promotions immediately.
@@ -364,12 +363,8 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
             ..Default::default()
         };
         let mut watch = start_watch(&client, create).await;
-        let events = tokio::time::timeout(scaled_timeout(Duration::from_secs(10)), watch.message())
-            .await
-            .expect("the lease expires")
-            .unwrap()
-            .unwrap()
-            .events;
+        let response = within_secs(10, "the lease expires", watch.message()).await;
+        let events = response.unwrap().unwrap().events;
         let elapsed = requested_at.elapsed();
         assert!(elapsed >= Duration::from_secs(5), "too early: {elapsed:?}");
         let deleted: Vec<_> = events
@@ -384,9 +379,14 @@ async fn an_expired_lease_deletes_its_keys_at_one_revision() {
 
 /// Returns the resident set size of a member, in bytes.
 fn resident_bytes(member: &Member) -> u64 {
+    memory_bytes(member, "VmRSS:")
+}
+
+/// Returns a memory size from the member's `/proc/PID/status`, in bytes.
+fn memory_bytes(member: &Member, field: &str) -> u64 {
     let id = member.process_id().expect("the member is running");
     let status = std::fs::read_to_string(format!("/proc/{id}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     let kibibytes: u64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
     kibibytes * 1024
 }
@@ -426,13 +426,8 @@ async fn slow_watchers_use_bounded_memory() {
         let mut watch = streams.pop().unwrap();
         let mut received = 0;
         while received < WRITES {
-            let response =
-                tokio::time::timeout(scaled_timeout(Duration::from_secs(20)), watch.message())
-                    .await
-                    .expect("the slow watcher catches up")
-                    .unwrap()
-                    .unwrap();
-            received += response.events.len();
+            let response = within_secs(20, "the slow watcher catches up", watch.message()).await;
+            received += response.unwrap().unwrap().events.len();
         }
         assert_eq!(received, WRITES);
     })

@@ -11,7 +11,9 @@ use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually, http, scaled_timeout};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
-use super::bad_input::{PREFACE, connect, frame, grpc_message, header, range_header_block};
+use super::bad_input::{
+    PREFACE, client_preface, connect, frame, grpc_message, header, range_header_block,
+};
 use super::{resident_bytes, with_test_timeout};
 use crate::support::retry;
 
@@ -34,10 +36,6 @@ async fn assert_serves(client: &Client, context: &str) {
 /// The HEADERS frame of a Range request on this stream.
 fn range_headers(stream: u32, flags: u8) -> Vec<u8> {
     frame(1, flags, stream, &range_header_block(&header(":authority", "a")))
-}
-
-fn client_preface() -> Vec<u8> {
-    [PREFACE, &frame(4, 0, 0, &[])].concat()
 }
 
 /// Writes until done, or until the server closes the connection. Returns what the server sent.
@@ -98,20 +96,12 @@ async fn frame_floods_do_not_affect_other_clients() {
             let frames: Vec<_> = flood.collect();
             let mut chunks = vec![client_preface()];
             chunks.extend(frames.chunks(64).map(|frames| frames.concat()));
-            let attacker = {
-                let address = member.address();
-                std::thread::spawn(move || {
-                    let Ok(mut stream) = TcpStream::connect(address) else {
-                        return;
-                    };
-                    stream.set_write_timeout(Some(Duration::from_secs(3))).unwrap();
-                    for chunk in chunks {
-                        if stream.write_all(&chunk).is_err() {
-                            return;
-                        }
-                    }
-                })
-            };
+            let mut stream = connect(&member);
+            stream.set_write_timeout(Some(Duration::from_secs(3))).unwrap();
+            let attacker = std::thread::spawn(move || {
+                // The server may close the connection or stop reading.
+                let _ = chunks.iter().try_for_each(|chunk| stream.write_all(chunk));
+            });
             while !attacker.is_finished() {
                 assert_serves(&client, name).await;
                 tokio::time::sleep(Duration::from_millis(20)).await;

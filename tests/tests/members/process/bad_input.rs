@@ -10,7 +10,7 @@ use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Member, MemberBuilder, eventually, scaled_timeout};
 use prost::Message as _;
 
-use super::with_test_timeout;
+use super::{memory_bytes, with_test_timeout};
 
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Timeout for a response on a raw connection.
@@ -101,8 +101,7 @@ async fn malformed_http2_does_not_affect_other_clients() {
         let member = Member::start(server_under_test()).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
-        let settings = frame(4, 0, 0, &[]);
-        let with_preface = |frames: &[Vec<u8>]| [PREFACE, &settings, &frames.concat()].concat();
+        let with_preface = |frames: &[Vec<u8>]| [client_preface(), frames.concat()].concat();
         let attacks: Vec<Vec<u8>> = vec![
             b"nonsense\r\n\r\n".to_vec(),
             vec![0; 100],
@@ -155,11 +154,15 @@ pub fn header(name: &str, value: &str) -> Vec<u8> {
     [&[0, length(name)], name.as_bytes(), &[length(value)], value.as_bytes()].concat()
 }
 
+/// The HTTP/2 connection preface, followed by an empty SETTINGS frame.
+pub fn client_preface() -> Vec<u8> {
+    [PREFACE, &frame(4, 0, 0, &[])].concat()
+}
+
 /// Opens a connection and sends the HTTP/2 preface.
 fn connect_http2(member: &Member) -> TcpStream {
     let mut stream = connect(member);
-    let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
-    stream.write_all(&preface).unwrap();
+    stream.write_all(&client_preface()).unwrap();
     stream
 }
 
@@ -187,23 +190,21 @@ fn range_with_authority(
     stream: &mut TcpStream,
     stream_id: u32,
     authority: &[u8],
-) -> Result<RangeResponse, String> {
+) -> Result<RangeResponse, Box<dyn std::error::Error>> {
     let request = RangeRequest { key: "a".into(), ..Default::default() };
     let (headers, body) = (range_header_block(authority), grpc_message(&request));
     let request = [frame(1, 4, stream_id, &headers), frame(0, 1, stream_id, &body)].concat();
-    stream.write_all(&request).map_err(|error| error.to_string())?;
+    stream.write_all(&request)?;
     loop {
         let mut head = [0; 9];
-        stream.read_exact(&mut head).map_err(|error| error.to_string())?;
+        stream.read_exact(&mut head)?;
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
         let mut payload = vec![0; usize::try_from(length).unwrap()];
-        stream.read_exact(&mut payload).map_err(|error| error.to_string())?;
+        stream.read_exact(&mut payload)?;
         match head[3] {
-            0 if payload.len() > 5 => {
-                return RangeResponse::decode(&payload[5..]).map_err(|error| error.to_string());
-            }
-            3 => return Err(format!("RST_STREAM {payload:?}")),
-            7 => return Err(format!("GOAWAY {}", payload.escape_ascii())),
+            0 if payload.len() > 5 => return Ok(RangeResponse::decode(&payload[5..])?),
+            3 => return Err(format!("RST_STREAM {payload:?}").into()),
+            7 => return Err(format!("GOAWAY {}", payload.escape_ascii()).into()),
             _ => {}
         }
     }
@@ -270,13 +271,12 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let client = member.client();
         client.put("a", "1").await.unwrap();
         let rss_before = super::resident_bytes(&member);
-        let preface = [PREFACE, &frame(4, 0, 0, &[])].concat();
         let mut idle_connections = Vec::new();
         for number in 0..count {
             let mut stream = connect(&member);
             // One in ten sends nothing at all.
             if number % 10 != 0 {
-                stream.write_all(&preface).unwrap();
+                stream.write_all(&client_preface()).unwrap();
             }
             idle_connections.push(stream);
         }
@@ -285,11 +285,8 @@ async fn ten_thousand_idle_connections_are_cheap() {
         let start = Instant::now();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
-        assert!(
-            start.elapsed() < scaled_timeout(Duration::from_secs(2)),
-            "took {:?}",
-            start.elapsed()
-        );
+        let duration = start.elapsed();
+        assert!(duration < scaled_timeout(Duration::from_secs(2)), "took {duration:?}");
         let growth = super::resident_bytes(&member).saturating_sub(rss_before);
         eprintln!("{count} idle connections: {} KiB each", growth / 1024 / count.max(1));
         if server_under_test() == Binary::MetaStore {
@@ -332,12 +329,6 @@ async fn a_low_soft_limit_of_open_files_is_raised() {
     .await;
 }
 
-fn locked_kilobytes(pid: u32) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmLck:"));
-    line.unwrap().trim_end_matches("kB").trim().parse().unwrap()
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_mlock_locks_memory_or_fails_startup() {
     with_test_timeout(async {
@@ -365,7 +356,7 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
         }
 
         let member = MemberBuilder::new(Binary::MetaStore).start().await;
-        assert_eq!(locked_kilobytes(member.process_id().unwrap()), 0);
+        assert_eq!(memory_bytes(&member, "VmLck:"), 0);
         let mut member = MemberBuilder::new(Binary::MetaStore)
             .flag("--memory-mlock")
             .spawn();
@@ -377,8 +368,8 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
         }
         member.ready().await;
         member.client().put("a", "1").await.unwrap();
-        let locked = locked_kilobytes(member.process_id().unwrap());
-        assert!(locked > 1024, "{locked} kB");
+        let locked = memory_bytes(&member, "VmLck:");
+        assert!(locked > 1 << 20, "{locked} bytes");
     })
     .await;
 }

@@ -10,6 +10,7 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{self, server_under_test};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 
+use super::self_healing::files;
 use super::with_test_timeout;
 use crate::support::{retry, wait_for_rejected_put};
 
@@ -100,28 +101,9 @@ async fn a_data_directory_from_another_cluster_stays_isolated() {
     .await;
 }
 
-/// Returns a member's Raft log (WAL) files, largest first.
-fn wal_files(data_dir: &Path) -> Vec<PathBuf> {
-    fn walk(dir: &Path, files: &mut Vec<(u64, PathBuf)>) {
-        for entry in std::fs::read_dir(dir).unwrap().flatten() {
-            let path = entry.path();
-            let metadata = entry.metadata().unwrap();
-            if metadata.is_dir() {
-                walk(&path, files);
-            } else {
-                files.push((metadata.len(), path));
-            }
-        }
-    }
-    let mut dir = data_dir.join("member/log");
-    if !dir.is_dir() {
-        dir = data_dir.join("member/wal");
-    }
-    assert!(dir.is_dir(), "no WAL directory in {}", data_dir.display());
-    let mut files = Vec::new();
-    walk(&dir, &mut files);
-    files.sort_by(|one, other| other.cmp(one));
-    files.into_iter().map(|(_, path)| path).collect()
+/// Returns the length of a segment without its preallocated zeros.
+fn used_length(bytes: &[u8]) -> usize {
+    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1)
 }
 
 /// Corrupts every WAL file of a stopped member. The member must then either refuse to start or have all its data.
@@ -136,7 +118,9 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
         client.put(format!("k{number}"), "v".repeat(100)).await.unwrap();
     }
     member.kill();
-    for file in wal_files(member.data_dir()) {
+    let wal_files = files(&member.data_dir().join("member/log"), "");
+    assert!(!wal_files.is_empty());
+    for file in wal_files {
         damage(&file);
     }
     member.respawn();
@@ -167,15 +151,8 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_truncated_log_is_rejected_or_harmless() {
     with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
-        // Cut the used part in half. Segments are preallocated with zeros.
         let bytes = std::fs::read(file).unwrap();
-        let used_bytes = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
-        std::fs::OpenOptions::new()
-            .write(true)
-            .open(file)
-            .unwrap()
-            .set_len(u64::try_from(used_bytes / 2).unwrap())
-            .unwrap();
+        std::fs::write(file, &bytes[..used_length(&bytes) / 2]).unwrap();
     }))
     .await;
 }
@@ -201,7 +178,7 @@ async fn a_garbage_log_is_rejected_or_harmless() {
 async fn a_flipped_bit_in_the_log_is_rejected_or_harmless() {
     with_test_timeout(assert_log_damage_is_rejected_or_harmless(|file| {
         let mut bytes = std::fs::read(file).unwrap();
-        let used_bytes = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |index| index + 1);
+        let used_bytes = used_length(&bytes);
         if used_bytes > 0 {
             bytes[used_bytes / 2] ^= 0x40;
         }

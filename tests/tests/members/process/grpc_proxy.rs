@@ -1,7 +1,7 @@
 //! The `grpc-proxy` subcommand, compared with etcd's.
 
 use std::collections::BTreeSet;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
@@ -21,23 +21,16 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Request, Streaming};
 
-use super::with_test_timeout;
-use crate::support::{compact, delete, grant, retry, watch_requests};
+use super::{with_test_timeout, within_secs};
+use crate::support::{KillOnDrop, compact, delete, grant, retry, watch_requests};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// The TTL of a proxy's registration.
 const TTL_SECONDS: &str = "3";
 
 pub struct Proxy {
-    pub child: Child,
+    process: KillOnDrop,
     pub address: String,
-}
-
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Proxy {
@@ -55,7 +48,7 @@ impl Proxy {
             .stderr(log)
             .spawn()
             .unwrap();
-        Self { child, address }
+        Self { process: KillOnDrop(child), address }
     }
 
     pub async fn start(binary: Binary, endpoints: &str, flags: &[&str]) -> Self {
@@ -251,7 +244,7 @@ fn key(event: &metastore_proto::mvccpb::Event) -> String {
 
 /// Opens a watch and consumes its `created` response.
 async fn open_watch(client: &Client, create: pb::WatchCreateRequest) -> WatchStream {
-    let mut responses = open_stream(client, vec![RequestUnion::CreateRequest(create)]).await;
+    let mut responses = open_stream(client, vec![create]).await;
     let created = next(&mut responses).await;
     assert!(created.created && !created.canceled, "{created:?}");
     responses
@@ -270,12 +263,11 @@ impl WatchStream {
     }
 }
 
-/// Opens a watch stream and sends the initial requests.
-async fn open_stream(client: &Client, initial_requests: Vec<RequestUnion>) -> WatchStream {
+/// Opens a watch stream and sends a create request for each watch.
+async fn open_stream(client: &Client, watches: Vec<pb::WatchCreateRequest>) -> WatchStream {
     let (requests, queue) = mpsc::unbounded_channel();
-    for request in initial_requests {
-        let request = pb::WatchRequest { request_union: Some(request) };
-        requests.send(request).unwrap();
+    for watch in watches {
+        requests.send(pb::WatchRequest::create(watch)).unwrap();
     }
     let responses = client.watch.clone().watch(UnboundedReceiverStream::new(queue)).await;
     WatchStream { responses: responses.unwrap().into_inner(), requests }
@@ -399,7 +391,6 @@ async fn proxy_watch_responses_match_etcd() {
         let mut responses_by_proxy = Vec::new();
         for (proxy, _member) in start_both_proxies(&[]).await {
             let client = proxy.client();
-            let create = RequestUnion::CreateRequest;
             let watch = |key: &'static str| pb::WatchCreateRequest {
                 key: key.into(),
                 ..Default::default()
@@ -410,17 +401,10 @@ async fn proxy_watch_responses_match_etcd() {
             compact(&client, 4).await;
             let mut responses = Vec::new();
             // Use one stream at a time, since concurrent streams have no defined order.
-            let mut two_watch_stream = open_stream(
-                &client,
-                vec![
-                    create(pb::WatchCreateRequest {
-                        filters: vec![pb::watch_create_request::FilterType::Noput.into()],
-                        ..watch("b")
-                    }),
-                    create(pb::WatchCreateRequest { prev_kv: true, ..watch("b") }),
-                ],
-            )
-            .await;
+            let filters = vec![pb::watch_create_request::FilterType::Noput.into()];
+            let without_puts = pb::WatchCreateRequest { filters, ..watch("b") };
+            let with_prev_kv = pb::WatchCreateRequest { prev_kv: true, ..watch("b") };
+            let mut two_watch_stream = open_stream(&client, vec![without_puts, with_prev_kv]).await;
             let mut created =
                 [next(&mut two_watch_stream).await, next(&mut two_watch_stream).await];
             created.sort_by_key(|response| response.watch_id);
@@ -433,19 +417,13 @@ async fn proxy_watch_responses_match_etcd() {
             deleted.sort_by_key(|response| response.watch_id);
             responses.extend(deleted.iter().map(summarize));
 
-            let mut historical_stream = open_stream(
-                &client,
-                vec![create(pb::WatchCreateRequest { start_revision: 5, ..watch("a") })],
-            )
-            .await;
+            let watch_from =
+                |start_revision| pb::WatchCreateRequest { start_revision, ..watch("a") };
+            let mut historical_stream = open_stream(&client, vec![watch_from(5)]).await;
             for _ in 0..2 {
                 responses.push(summarize(&next(&mut historical_stream).await));
             }
-            let mut compacted_stream = open_stream(
-                &client,
-                vec![create(pb::WatchCreateRequest { start_revision: 2, ..watch("a") })],
-            )
-            .await;
+            let mut compacted_stream = open_stream(&client, vec![watch_from(2)]).await;
             let mut last = next(&mut compacted_stream).await;
             if !last.canceled {
                 last = next(&mut compacted_stream).await;
@@ -454,11 +432,11 @@ async fn proxy_watch_responses_match_etcd() {
             assert!(last.canceled && last.compact_revision == 4, "{last:?}");
 
             // etcd's proxy can cancel a watch before creating it, so wait for each response before the next request.
-            let mut canceled_stream = open_stream(&client, vec![create(watch("c"))]).await;
+            let mut canceled_stream = open_stream(&client, vec![watch("c")]).await;
             responses.push(summarize(&next(&mut canceled_stream).await));
             for request in [
                 RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }),
-                create(watch("c")),
+                RequestUnion::CreateRequest(watch("c")),
             ] {
                 canceled_stream.request(request);
                 responses.push(summarize(&next(&mut canceled_stream).await));
@@ -466,6 +444,20 @@ async fn proxy_watch_responses_match_etcd() {
             responses_by_proxy.push(responses);
         }
         assert_eq!(responses_by_proxy[1], responses_by_proxy[0]);
+    })
+    .await;
+}
+
+/// Waits until MemberList returns exactly these proxies.
+async fn wait_for_member_list(client: &Client, proxies: &[&Proxy]) {
+    let expected: BTreeSet<_> = proxies.iter().map(|proxy| proxy.address.clone()).collect();
+    eventually(&format!("the listed proxies are {expected:?}"), TIMEOUT, || async {
+        let members = client.members().await.map_err(|error| error.to_string())?;
+        let names: BTreeSet<_> = members.iter().map(|member| &member.name).collect();
+        assert_eq!(names.len(), 1, "all proxies should report the same host name: {members:?}");
+        let found: BTreeSet<_> =
+            members.iter().map(|member| member.client_ur_ls[0].clone()).collect();
+        if found == expected { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
 }
@@ -479,29 +471,8 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         let flags = ["--resolver-prefix=proxies", &resolver_ttl];
         let etcd = Proxy::start(Binary::Etcd, &member.address(), &flags).await;
         let ours = Proxy::start(server_under_test(), &member.address(), &flags).await;
-        let list_proxies = |client: Client| async move {
-            let members = client.members().await.map_err(|error| error.to_string())?;
-            let addresses = members.iter().map(|member| member.client_ur_ls[0].clone());
-            let names: BTreeSet<_> = members.iter().map(|member| member.name.clone()).collect();
-            assert_eq!(
-                names.len(),
-                1,
-                "both proxies should report the same host name: {members:?}"
-            );
-            Ok::<_, String>(addresses.collect::<BTreeSet<_>>())
-        };
-        let both_addresses: BTreeSet<_> = [&etcd, &ours].map(|proxy| proxy.address.clone()).into();
-        for client in [etcd.client(), ours.client()] {
-            eventually("both proxies are listed", TIMEOUT, || {
-                let (both_addresses, listing) = (&both_addresses, list_proxies(client.clone()));
-                async move {
-                    match listing.await? {
-                        found if found == *both_addresses => Ok(()),
-                        found => Err(format!("{found:?}")),
-                    }
-                }
-            })
-            .await;
+        for proxy in [&etcd, &ours] {
+            wait_for_member_list(&proxy.client(), &[&etcd, &ours]).await;
         }
         // Both proxies register in the same format.
         let range = pb::RangeRequest {
@@ -520,15 +491,9 @@ async fn proxies_with_the_same_resolver_prefix_discover_each_other() {
         assert_eq!(entries.len(), 2);
         assert_eq!(entries[0].value, entries[1].value);
 
+        // The registration of a killed proxy expires.
         drop(etcd);
-        let client = ours.client();
-        eventually("the killed proxy's registration expires", TIMEOUT, || async {
-            match list_proxies(client.clone()).await? {
-                found if found.len() == 1 => Ok(()),
-                found => Err(format!("{found:?}")),
-            }
-        })
-        .await;
+        wait_for_member_list(&ours.client(), &[&ours]).await;
     })
     .await;
 }
@@ -720,8 +685,7 @@ async fn the_proxy_fails_over_between_members() {
                     break;
                 }
             }
-            cluster.members[victim].respawn();
-            cluster.members[victim].ready().await;
+            cluster.members[victim].restart().await;
         }
         for _ in 0..10 {
             client.get("a").await.unwrap();
@@ -740,11 +704,7 @@ async fn an_unresponsive_member_does_not_block_calls() {
         let proxy = Proxy::start(server_under_test(), &endpoints, &[]).await;
         let client = proxy.client();
         for _ in 0..20 {
-            let put = tokio::time::timeout(
-                metastore_tests::scaled_timeout(Duration::from_secs(2)),
-                client.put("a", "1"),
-            );
-            put.await.expect("response timed out").unwrap();
+            within_secs(2, "the put returns", client.put("a", "1")).await.unwrap();
         }
     })
     .await;
@@ -832,7 +792,7 @@ async fn proxy_uses_tls_to_clients_and_members() {
         for binary in [Binary::Etcd, server_under_test()] {
             let mut proxy = Proxy::spawn(binary, &endpoint, &bad_flags);
             let status = eventually("the proxy exits", TIMEOUT, || {
-                let status = proxy.child.try_wait().unwrap();
+                let status = proxy.process.0.try_wait().unwrap();
                 async move { status.ok_or_else(|| "still running".to_owned()) }
             })
             .await;

@@ -106,11 +106,6 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         let client = member.client();
         let mut watch = WatchStream::open(&client).await.unwrap();
         watch.create(0).await.unwrap();
-        let keep_alive = |client: &Client| {
-            let mut lease = client.lease.clone();
-            let requests = tokio_stream::pending::<pb::LeaseKeepAliveRequest>();
-            async move { lease.lease_keep_alive(requests).await }
-        };
         // Send a request, so that the stream is known to be established.
         let (sender, receiver) = mpsc::channel(1);
         sender.send(pb::LeaseKeepAliveRequest { id: 1 }).await.unwrap();
@@ -118,7 +113,8 @@ async fn the_stream_limit_does_not_affect_unary_calls() {
         let mut keep_alive_responses =
             lease.lease_keep_alive(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         keep_alive_responses.next().await.unwrap().unwrap();
-        let error = keep_alive(&member.client()).await.unwrap_err();
+        let requests = tokio_stream::pending::<pb::LeaseKeepAliveRequest>();
+        let error = member.client().lease.lease_keep_alive(requests).await.unwrap_err();
         assert_eq!(error.message(), "etcdserver: too many requests");
         let mut maintenance = client.maintenance.clone();
         let error = maintenance.snapshot(pb::SnapshotRequest {}).await.unwrap_err();
@@ -222,24 +218,16 @@ async fn lists_over_the_memory_budget_wait_and_return_all_keys() {
             let value = vec![b'v'; 25_000];
             client.put(format!("k/{number}"), value).await.unwrap();
         }
-        let list = || {
-            let mut kv = member.client().kv;
-            let request =
-                pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
-            async move { kv.range(request).await }
-        };
-        let responses = futures::future::join_all((0..6).map(|_| list())).await;
+        let list =
+            pb::RangeRequest { key: "k/".into(), range_end: "k0".into(), ..Default::default() };
+        let lists = (0..6).map(|_| async { member.client().kv.range(list.clone()).await });
+        let responses = futures::future::join_all(lists).await;
         for response in responses {
             let response = response.unwrap().into_inner();
             assert_eq!(response.kvs.len(), 40);
         }
         for (limit, keys) in [(0, 40), (2, 2), (0, 40)] {
-            let range = pb::RangeRequest {
-                key: "k/".into(),
-                range_end: "k0".into(),
-                limit,
-                ..Default::default()
-            };
+            let range = pb::RangeRequest { limit, ..list.clone() };
             let request = Some(pb::request_op::Request::RequestRange(range));
             let txn =
                 pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() };

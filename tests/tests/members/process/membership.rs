@@ -12,7 +12,7 @@ use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::Status;
 
-use super::{PROGRESS_WRITES, with_test_timeout};
+use super::{PROGRESS_WRITES, with_test_timeout, within_secs};
 use crate::support::{member_id, retry};
 
 /// etcd rejects membership changes until its members have been connected for five seconds.
@@ -178,12 +178,14 @@ async fn a_bootstrapping_member_does_not_block_its_peers() {
     .await;
 }
 
-/// Starts a fake peer that reports this cluster version, and a membership of itself and `joining_url`.
-async fn fake_peer(
-    joining_url: String,
+/// Starts a fake peer that reports this cluster version, and configures a member to join its cluster.
+async fn join_fake_peer(
+    binary: Binary,
     version: &'static str,
     downgrade_enabled: &'static str,
-) -> String {
+) -> MemberBuilder {
+    let builder = MemberBuilder::new(binary).name("joining");
+    let joining_url = builder.peer_url();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let fake_url = format!("http://{}", listener.local_addr().unwrap());
     let members = format!(
@@ -214,7 +216,7 @@ async fn fake_peer(
             });
         }
     });
-    fake_url
+    builder.joining(vec![("old".to_owned(), fake_url), ("joining".to_owned(), joining_url)])
 }
 
 /// As in etcd, a member does not join a cluster whose version it does not support.
@@ -232,11 +234,8 @@ async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
             ("3.6.0", "true"),
         ] {
             for binary in [Binary::Etcd, server_under_test()] {
-                let builder = MemberBuilder::new(binary).name("joining");
-                let url = builder.peer_url();
-                let peer = fake_peer(url.clone(), version, downgrade_enabled).await;
-                let members = vec![("old".to_owned(), peer), ("joining".to_owned(), url)];
-                let (status, log) = builder.joining(members).run_until_exit().await;
+                let builder = join_fake_peer(binary, version, downgrade_enabled).await;
+                let (status, log) = builder.run_until_exit().await;
                 assert!(!status.success(), "{binary:?} joined {version}");
                 assert!(
                     log.contains("incompatible with current running cluster"),
@@ -245,11 +244,7 @@ async fn a_member_does_not_join_a_cluster_with_an_incompatible_version() {
             }
         }
         // A supported version passes the check, and the member initializes its data directory.
-        let builder = MemberBuilder::new(server_under_test()).name("joining");
-        let url = builder.peer_url();
-        let peer = fake_peer(url.clone(), "3.7.0", "false").await;
-        let members = vec![("old".to_owned(), peer), ("joining".to_owned(), url)];
-        let mut member = builder.joining(members).spawn();
+        let mut member = join_fake_peer(server_under_test(), "3.7.0", "false").await.spawn();
         let first_file = match server_under_test() {
             Binary::Etcd => "member/wal",
             Binary::MetaStore => "member/identity.json",
@@ -273,13 +268,8 @@ async fn a_second_voter_can_be_added_before_it_starts() {
             let client = cluster.members[0].client();
             client.put("before", "1").await.unwrap();
             let builder = MemberBuilder::new(binary).name("m1");
-            let add_response = tokio::time::timeout(
-                scaled_timeout(Duration::from_secs(5)),
-                add_voter(&client, builder.peer_url()),
-            )
-            .await
-            .expect("MemberAdd returns immediately")
-            .unwrap();
+            let add = add_voter(&client, builder.peer_url());
+            let add_response = within_secs(5, "MemberAdd returns", add).await.unwrap();
             assert_eq!(add_response.members.len(), 2, "{binary:?}");
             assert!(add_response.members.iter().all(|member| !member.is_learner));
             // A third member cannot be added until the second has started.
@@ -499,22 +489,6 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         let members = &cluster.members;
         let (follower, leader_client) =
             (members[(leader + 1) % 3].client(), members[leader].client());
-        let wait_for_member_count = |expected: usize| {
-            let leader_client = leader_client.clone();
-            async move {
-                eventually("the leader has applied the change", CHANGE_TIMEOUT, || async {
-                    let request = pb::MemberListRequest::default();
-                    let result = leader_client.cluster.clone().member_list(request).await;
-                    let member_list = result.map_err(|error| error.to_string())?.into_inner();
-                    if member_list.members.len() == expected {
-                        Ok(())
-                    } else {
-                        Err(format!("{} members", member_list.members.len()))
-                    }
-                })
-                .await;
-            }
-        };
         let relay = &cluster.relays[leader];
         let mut lossy_link = Link::default();
         lossy_link.responses.is_blackholed = true;
@@ -533,7 +507,13 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
         };
         let heal = async {
             for expected in [4, 3] {
-                wait_for_member_count(expected).await;
+                eventually("the leader has applied the change", CHANGE_TIMEOUT, || async {
+                    let request = pb::MemberListRequest::default();
+                    let result = leader_client.cluster.clone().member_list(request).await;
+                    let list = result.map_err(|error| error.to_string())?.into_inner().members;
+                    if list.len() == expected { Ok(()) } else { Err(format!("{list:?}")) }
+                })
+                .await;
                 // Long enough for the follower to drop the connection.
                 tokio::time::sleep(Duration::from_secs(2)).await;
                 relay.set(Link::default());

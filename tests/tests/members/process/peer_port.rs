@@ -32,12 +32,8 @@ const UNKNOWN_MEMBER_ID: u64 = 7;
 struct RoguePeer(TcpStream);
 
 impl RoguePeer {
-    async fn handshake(member: &Member, channel: Channel) -> Self {
-        Self::handshake_via(&member.client(), member, channel).await
-    }
-
-    /// Like [`Self::handshake`], but gets the IDs through an existing client.
-    async fn handshake_via(client: &Client, member: &Member, channel: Channel) -> Self {
+    /// Connects to the peer port, using `client` to look up the IDs.
+    async fn handshake(client: &Client, member: &Member, channel: Channel) -> Self {
         let header = client.status().await.unwrap().header.unwrap();
         let stream = TcpStream::connect(member.builder().peer_address()).unwrap();
         let timeout = Some(scaled_timeout(RESPONSE_TIMEOUT));
@@ -91,7 +87,7 @@ async fn an_invalid_proposal_does_not_reach_the_log() {
         let for_another_keyspace = Command { keyspace: 7, ..put.clone() };
         // Field 59: a request type from a future version.
         let unknown_command = [0xda, 0x03, 0x00];
-        let mut rogue = RoguePeer::handshake(&member, Channel::Application).await;
+        let mut rogue = RoguePeer::handshake(&client, &member, Channel::Application).await;
         for command in [&[0xff][..], &for_another_keyspace.encode_to_vec(), &unknown_command, &[]] {
             let response = rogue.propose(term, command).result;
             let is_rejected = matches!(response, Some(CallResult::Error(_)));
@@ -123,7 +119,7 @@ async fn idle_connections_do_not_lock_out_peers() {
             let idle_connections: Vec<_> =
                 (0..IDLE_CONNECTIONS).map(|_| TcpStream::connect(&address).unwrap()).collect();
             let started = Instant::now();
-            RoguePeer::handshake_via(&client, &member, Channel::Control).await;
+            RoguePeer::handshake(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
             assert!(duration < scaled_timeout(HANDSHAKE_TIMEOUT), "handshake took {duration:?}");
             drop(idle_connections);
@@ -171,7 +167,7 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
             let started = Instant::now();
-            RoguePeer::handshake_via(&client, &member, Channel::Control).await;
+            RoguePeer::handshake(&client, &member, Channel::Control).await;
             let duration = started.elapsed();
             assert!(
                 duration < scaled_timeout(HANDSHAKE_TIMEOUT),

@@ -55,7 +55,7 @@ async fn wait_for_snapshot(member: &Member) {
 
 /// The files under `directory` whose names contain `substring`, sorted. Skips the `damaged-*` directories, where a
 /// repair keeps the corrupt files.
-fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
+pub(super) fn files(directory: &Path, substring: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap();
@@ -170,6 +170,12 @@ fn inject_eio(member: &Member, syscall: &str, paths: &[PathBuf]) -> Child {
         .args(paths.iter().map(|path| format!("--trace-path={}", path.display())))
         .spawn()
         .unwrap()
+}
+
+/// Waits until the member exits with an error, and asserts that it logged `message`.
+async fn assert_exits_with(member: &mut Member, message: &str) {
+    let status = member.wait_for_exit(&format!("of {message:?}"), TIMEOUT).await;
+    assert!(!status.success() && member.log().contains(message), "{status}, expected {message:?}");
 }
 
 fn readyz(member: &Member) -> u16 {
@@ -491,13 +497,7 @@ async fn a_member_exits_if_the_leader_lacks_a_committed_entry() {
         cluster.members[lagging].restart().await;
         let old_leader = &mut cluster.members[leader];
         old_leader.respawn();
-        assert!(
-            !old_leader
-                .wait_for_exit("its log conflicts with the leader's", TIMEOUT)
-                .await
-                .success()
-        );
-        assert!(old_leader.log().contains("members have lost synced data"));
+        assert_exits_with(old_leader, "members have lost synced data").await;
         assert!(!old_leader.log().contains("ready to serve"));
     })
     .await;
@@ -514,10 +514,7 @@ async fn a_member_with_an_empty_data_directory_exits_or_catches_up() {
         cluster.members[victim].kill();
         fs::remove_dir_all(&data_dir).unwrap();
         cluster.members[victim].respawn();
-        let status =
-            cluster.members[victim].wait_for_exit("it was already bootstrapped", TIMEOUT).await;
-        assert!(!status.success());
-        assert!(cluster.members[victim].log().contains("has already been bootstrapped"));
+        assert_exits_with(&mut cluster.members[victim], "has already been bootstrapped").await;
 
         for other in [leader, third] {
             cluster.members[other].pause();
@@ -640,8 +637,7 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
         corrupt_cold_value(&directory.join("log"));
         let files_before = files(&directory.join("log"), "");
         member.respawn();
-        assert!(!member.wait_for_exit("its log is corrupt", TIMEOUT).await.success());
-        assert!(member.log().contains("restore a snapshot, or salvage"));
+        assert_exits_with(&mut member, "restore a snapshot, or salvage").await;
         assert_eq!(files(&directory.join("log"), ""), files_before);
 
         // The salvage procedure from docs/self-healing.md.
@@ -764,13 +760,8 @@ async fn inspect_and_failed_force_new_cluster_do_not_mask_log_loss() {
         assert!(!inspect.arg("inspect").arg(&data_dir).output().unwrap().status.success());
         let force_new_cluster =
             MemberBuilder::new(Binary::MetaStore).data_dir(&data_dir).flag("--force-new-cluster");
-        assert!(
-            force_new_cluster
-                .run_until_exit()
-                .await
-                .1
-                .contains("neither the log nor the store holds any data")
-        );
+        let (_, log) = force_new_cluster.run_until_exit().await;
+        assert!(log.contains("neither the log nor the store holds any data"), "{log}");
         cluster.restart_all().await;
         wait_for_log(&cluster.members[0], &["a quorum has confirmed the leader"]).await;
         assert_heals(&cluster.members[0], "after the failed attempts").await;
@@ -792,8 +783,7 @@ async fn a_persistently_failing_disk_is_reported() {
                 assert_heals(member, "within the repair limit").await;
             }
         }
-        assert!(!member.wait_for_exit("it hit the repair limit", TIMEOUT).await.success());
-        assert!(member.log().contains("its disk keeps failing"));
+        assert_exits_with(member, "its disk keeps failing").await;
     })
     .await;
 }

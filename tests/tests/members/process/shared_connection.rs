@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use h2::RecvStream;
 use h2::client::SendRequest;
-use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchRequest};
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::{Binary, Member};
@@ -72,12 +71,10 @@ async fn an_event_is_not_blocked_by_lists_on_its_connection() {
                 .unwrap();
             tokio::spawn(connection);
 
-            let create = WatchRequest {
-                request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
-                    key: Bytes::from_static(b"watched"),
-                    ..WatchCreateRequest::default()
-                })),
-            };
+            let create = WatchRequest::create(WatchCreateRequest {
+                key: Bytes::from_static(b"watched"),
+                ..WatchCreateRequest::default()
+            });
             let path = "/etcdserverpb.Watch/Watch";
             let (mut watch, _requests) = call(&client, &address, path, &create, true).await;
             read_chunk(&mut watch).await.unwrap();
