@@ -188,6 +188,13 @@ impl Member {
         self.member_list.is_learner(self.replication.member_id)
     }
 
+    /// Whether this member was added as a voter, but is still a Raft learner. It must not report ready, because users
+    /// would then consider it safe to stop another member.
+    pub fn is_pending_voter(&self) -> bool {
+        !self.is_learner()
+            && !self.replication.consensus.voters().contains(&self.replication.member_id)
+    }
+
     /// The applied index, as reported by Status.
     pub fn applied_index(&self) -> u64 {
         self.state_machine.applied_index()

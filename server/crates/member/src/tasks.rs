@@ -236,9 +236,6 @@ async fn promote_lessor_and_bootstrap(
 }
 
 /// Publishes this member's name and client URLs once it appears in the member list.
-///
-/// A new voter is a Raft learner until it has caught up, and publishes only after its promotion. Users and the quorum
-/// checks count a published member as started, and may then stop another one.
 pub async fn publish(member: Arc<Member>) {
     let desired = MemberPublish {
         id: member.replication.member_id.0,
@@ -248,12 +245,8 @@ pub async fn publish(member: Arc<Member>) {
     while !member.replication.is_stopping() {
         let is_published = {
             let member_list = member.member_list.current();
-            let id = member.replication.member_id;
-            let is_voter = member.replication.consensus.voters().contains(&id);
-            let record =
-                member_list.members.get(&id).filter(|record| is_voter || record.is_learner);
-            record.map(|record| {
-                record.name == desired.name && record.client_urls == desired.client_urls
+            member_list.members.get(&member.replication.member_id).map(|member| {
+                member.name == desired.name && member.client_urls == desired.client_urls
             })
         };
         match is_published {
@@ -273,9 +266,10 @@ pub async fn publish(member: Arc<Member>) {
     }
 }
 
-/// Waits until this member has caught up with the leader. Returns false on shutdown.
+/// Waits until this member has caught up with the leader and, unless it is a learner, can vote. Returns false on
+/// shutdown.
 pub async fn catch_up(member: &Member) -> bool {
-    while member.replication.catch_up_with_leader().await.is_err() {
+    while member.replication.catch_up_with_leader().await.is_err() || member.is_pending_voter() {
         if !member.replication.sleep(RETRY_INTERVAL).await {
             return false;
         }

@@ -75,6 +75,9 @@ async fn read(member: &Member, serializable: bool) -> Result<(), RequestError> {
             return Err(RequestError::Unavailable(stall.to_string()));
         }
         member.keyspace.linearize().await?;
+        if member.is_pending_voter() {
+            return Err(RequestError::Unavailable("this member cannot vote yet".to_owned()));
+        }
     }
     let request =
         RangeRequest { limit: 1, keys_only: true, serializable: true, ..Default::default() };
