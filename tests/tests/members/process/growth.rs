@@ -4,6 +4,8 @@ use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
+use metastore_tests::cluster::ClusterOptions;
+use metastore_tests::relay::Link;
 use metastore_tests::{Binary, Cluster, Member, eventually};
 
 use super::with_test_timeout;
@@ -128,6 +130,28 @@ async fn a_new_member_votes_as_soon_as_it_is_ready() {
             cluster.members[leader].kill();
             cluster.leader_except(Some(leader)).await;
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_does_not_rely_on_a_member_that_cannot_vote_yet() {
+    with_test_timeout(async {
+        let link = Some(Link::default());
+        let options = ClusterOptions { link, ..ClusterOptions::new(Binary::MetaStore) };
+        let mut cluster = Cluster::start_with_options(options, 3).await;
+        cluster.members[0].client().put("large", &"v".repeat(1 << 20)).await.unwrap();
+        // The new member responds to heartbeats, but never receives the large entry.
+        let (newest, _) = cluster.spawn_member(false).await;
+        cluster.relays[newest].set(Link { stalls_at_bytes: Some(8192), ..Link::default() });
+        let leader = cluster.leader_except(Some(newest)).await.0;
+        cluster.members[(leader + 1) % 3].kill();
+        // A member counts as connected after five seconds.
+        tokio::time::sleep(Duration::from_secs(8)).await;
+        let id = member_id(&cluster.members[(leader + 2) % 3]).await;
+        let mut client = cluster.members[leader].client();
+        let error = client.cluster.member_remove(pb::MemberRemoveRequest { id }).await.unwrap_err();
+        assert_eq!(error.message(), "etcdserver: unhealthy cluster");
     })
     .await;
 }

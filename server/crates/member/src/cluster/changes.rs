@@ -368,10 +368,12 @@ impl Member {
             // The member to remove is already down, so the current quorum does not depend on it.
             return Ok(());
         }
-        let voters = self.voter_ids();
-        let connected = self.replication.count_connected_for(HEALTH_INTERVAL, &voters);
-        if connected.saturating_sub(1) < 1 + (voters.len() - 1) / 2 {
-            return Err(EtcdError::Unhealthy.into());
+        // The member list includes new voters that cannot vote yet, so check Raft's voters too.
+        for voters in [self.voter_ids(), self.replication.consensus.voters()] {
+            let connected = self.replication.count_connected_for(HEALTH_INTERVAL, &voters);
+            if voters.contains(&id) && connected.saturating_sub(1) < quorum_size(voters.len() - 1) {
+                return Err(EtcdError::Unhealthy.into());
+            }
         }
         Ok(())
     }
