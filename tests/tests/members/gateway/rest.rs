@@ -143,6 +143,8 @@ async fn pages_come_from_one_revision() {
         let third = api.get(second["next"].as_str().unwrap()).await.json();
         assert_eq!(third["items"][0]["key"], "p/4");
         assert_eq!(third.get("next"), None);
+        let local = api.get("/kv?prefix=p/&limit=2&serializable=true").await.json();
+        assert!(local["next"].as_str().unwrap().contains("serializable=true"));
         let values = api.get("/kv?prefix=p/0&values").await.json();
         assert_eq!(values["items"][0]["value"], "dg==");
         assert_eq!(api.get("/kv").await.json()["items"].as_array().unwrap().len(), 6);

@@ -49,12 +49,13 @@ impl<S: LocalService> RequestContext<S> {
             }
             key = Bytes::from([after, b"\0"].concat());
         }
+        let serializable = query.flag("serializable")?;
         let request = RangeRequest {
             key,
             range_end,
             limit,
             revision: query.integer("revision", 0)?.unwrap_or(0),
-            serializable: query.flag("serializable")?,
+            serializable,
             keys_only: !with_values,
             ..Default::default()
         };
@@ -72,7 +73,8 @@ impl<S: LocalService> RequestContext<S> {
         let next = pairs
             .last()
             .filter(|_| response.more)
-            .map(|last| next_page_url(prefix, &last.key, revision, limit, with_values));
+            .map(|last| next_page_url(prefix, &last.key, revision, limit, with_values))
+            .map(|url| if serializable { url + "&serializable=true" } else { url });
         if let Some(next) = &next {
             page.insert("next".into(), next.clone().into());
         }
