@@ -53,11 +53,9 @@ impl Applier<'_> {
     pub(crate) async fn apply(&self, action: &Action) -> anyhow::Result<bool> {
         let result = match action {
             Action::Wait(_) => Ok(()),
-            Action::CreateIdentity { seed } => self.create_identity(seed, None).await,
-            Action::AdoptIdentity { cluster_id } => {
-                self.create_identity("", Some(*cluster_id)).await
-            }
-            Action::UpdateIdentity(change) => self.update_state(change).await,
+            Action::CreateState { seed } => self.create_state(seed, None).await,
+            Action::RecreateState { cluster_id } => self.create_state("", Some(*cluster_id)).await,
+            Action::UpdateState(change) => self.update_state(change).await,
             Action::ApplySharedObjects => self.apply_shared_objects().await,
             Action::SignCertificates => self.sign_certificates().await,
             Action::CreateMember { name, start } => self.create_member(name, start).await,
@@ -152,7 +150,7 @@ impl Applier<'_> {
             .ok_or_else(|| anyhow!("the member {id:x} is not responding"))
     }
 
-    async fn create_identity(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
+    async fn create_state(&self, seed: &str, cluster_id: Option<u64>) -> anyhow::Result<()> {
         let restore = self.observed.restore.as_ref();
         let backup_name = restore.map(|restore| restore.source.display_name());
         let persisted = PersistedState {

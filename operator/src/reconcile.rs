@@ -261,7 +261,7 @@ async fn report_action(
             | Action::ApplySharedObjects
             | Action::SignCertificates
             | Action::SetStartMode { .. }
-            | Action::UpdateIdentity(_)
+            | Action::UpdateState(_)
             | Action::SetFinalizer { .. }
     ) || (matches!(action, Action::Promote { .. }) && error.is_some());
     if is_routine {

@@ -21,17 +21,17 @@ pub enum Action {
     /// Do nothing, and requeue after this interval.
     Wait(Duration),
     /// Create the `<cluster>-identity` ConfigMap, which holds the operator's durable state. Fails if it already exists.
-    CreateIdentity {
+    CreateState {
         /// The member that will bootstrap the cluster.
         seed: String,
     },
     /// Recreate the missing identity ConfigMap of a running cluster.
-    AdoptIdentity {
+    RecreateState {
         /// The cluster id that the members report.
         cluster_id: u64,
     },
     /// Update the identity ConfigMap.
-    UpdateIdentity(StateUpdate),
+    UpdateState(StateUpdate),
     /// Apply the shared objects: Services, disruption budgets, configuration and so on.
     ApplySharedObjects,
     /// Issue or renew the certificates that are due, without touching anything else.
@@ -250,16 +250,16 @@ impl Action {
             | Self::Disarm(_)
             | Self::DeleteData
             | Self::DisableAuth
-            | Self::UpdateIdentity(
+            | Self::UpdateState(
                 StateUpdate::RestoreStarted(_) | StateUpdate::Rebootstrap(_),
             )
             // Bootstrapping is the most dangerous action of all: it creates an empty cluster.
             | Self::CreateMember { start: StartMode::Bootstrap, .. }
-            | Self::CreateIdentity { .. } => true,
+            | Self::CreateState { .. } => true,
             Self::Task { step, .. } => !matches!(step, TaskStep::Finish { .. } | TaskStep::FinishUndo { .. } | TaskStep::Begin | TaskStep::ReportProgress(_)),
             Self::Wait(_)
-            | Self::AdoptIdentity { .. }
-            | Self::UpdateIdentity(_)
+            | Self::RecreateState { .. }
+            | Self::UpdateState(_)
             | Self::ApplySharedObjects
             | Self::SignCertificates
             | Self::CreateMember { .. }

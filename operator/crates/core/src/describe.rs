@@ -9,13 +9,13 @@ impl Display for Action {
         let claim_verb = |deletes_claim: &bool| if *deletes_claim { "delete" } else { "retain" };
         match self {
             Self::Wait(interval) => write!(f, "wait, and check again in {} s", interval.as_secs()),
-            Self::CreateIdentity { seed } => {
+            Self::CreateState { seed } => {
                 write!(f, "bootstrap a new cluster with {seed} as its first member")
             }
-            Self::AdoptIdentity { cluster_id } => {
+            Self::RecreateState { cluster_id } => {
                 write!(f, "adopt the running cluster {cluster_id:x}")
             }
-            Self::UpdateIdentity(change) => change.fmt(f),
+            Self::UpdateState(change) => change.fmt(f),
             Self::ApplySharedObjects => f.write_str("update the objects that all members share"),
             Self::SignCertificates => f.write_str("issue the certificates that are due"),
             Self::CreateMember { name, start } => {

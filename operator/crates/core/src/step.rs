@@ -143,7 +143,7 @@ impl Step {
     }
 
     pub(crate) fn update_state(change: StateUpdate, why: impl Into<String>) -> Self {
-        Self::act(Action::UpdateIdentity(change), why)
+        Self::act(Action::UpdateState(change), why)
     }
 
     /// Records a change that starts the replacement of a member.

@@ -313,7 +313,7 @@ pub(crate) fn cancel_relocation(context: &Context<'_>) -> Option<Step> {
     });
     let is_needed = shares_domain_with_quorum
         || (is_volume_stranded(observed, member) && has_spare_node(context));
-    let cancel = Action::UpdateIdentity(StateUpdate::SetMemberToReplace(None));
+    let cancel = Action::UpdateState(StateUpdate::SetMemberToReplace(None));
     (!is_needed || !may_relocate(context)).then(|| {
         Step::act(cancel, format!("{name} no longer needs to move, or no node is available"))
     })
@@ -329,7 +329,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
     let domains = domains_with_quorum(context);
     let attempts = context.persisted.rebalance_attempts;
     if domains.is_empty() {
-        let reset = Action::UpdateIdentity(StateUpdate::Rebalance(None));
+        let reset = Action::UpdateState(StateUpdate::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
     let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;

@@ -23,7 +23,7 @@ pub(crate) fn recover_from_survivor(context: &Context<'_>) -> Option<Step> {
     let finish = || {
         // Finish the task first: an unfinished task would force another recovery when the survivor restarts.
         let result = format!("{survivor} is serving; scaling back up");
-        let clear = || Action::UpdateIdentity(StateUpdate::SetSurvivor(None));
+        let clear = || Action::UpdateState(StateUpdate::SetSurvivor(None));
         let action = finish_survivor_task(observed, survivor, JobPhase::Succeeded, result);
         Step::act(action.unwrap_or_else(clear), "the survivor is serving as the only member")
     };

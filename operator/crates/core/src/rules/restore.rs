@@ -24,7 +24,7 @@ const QUORUM_LOSS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Until the seed is serving, another task may restart the restore with a different backup.
 pub(crate) fn restore_in_place(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    // If the identity ConfigMap is lost mid-restore, `create_identity` waits for manual intervention.
+    // If the identity ConfigMap is lost mid-restore, `create_state` waits for manual intervention.
     observed.persisted.as_ref()?;
     let step = match &context.persisted.restore {
         Some(record) if record.is_retiring_members => {
@@ -171,7 +171,7 @@ fn finish(observed: &Observation, record: &RestoreRecord) -> Step {
         let result = format!("{artifact} is restored; scaling back up");
         Action::finish_task(&record.task, JobPhase::Succeeded, result)
     } else {
-        Action::UpdateIdentity(StateUpdate::RestoreFinished)
+        Action::UpdateState(StateUpdate::RestoreFinished)
     };
     Step::act(action, "the restored cluster is serving")
 }

@@ -31,9 +31,9 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
         let step = start_orphaned_member(observed);
         return Some(step.unwrap_or_else(|| {
             if observed.members.is_empty() {
-                create_identity(observed)
+                create_state(observed)
             } else {
-                adopt_identity(context)
+                recreate_state(context)
             }
         }));
     };
@@ -71,7 +71,7 @@ fn restore_task(observed: &Observation) -> Option<&TaskObservation> {
         .find(|task| task.spec.restore_in_place.is_some() && task.status.phase == JobPhase::Running)
 }
 
-fn create_identity(observed: &Observation) -> Step {
+fn create_state(observed: &Observation) -> Step {
     if let Some(task) = restore_task(observed) {
         let why = format!(
             "the ConfigMap {} was deleted during a restore. To start with an empty cluster, delete the task {}",
@@ -84,7 +84,7 @@ fn create_identity(observed: &Observation) -> Step {
         return Step::idle(Scope::Cluster, hint);
     }
     let seed = observed.next_member_name.clone();
-    Step::act(Action::CreateIdentity { seed }, "there is no cluster yet")
+    Step::act(Action::CreateState { seed }, "there is no cluster yet")
 }
 
 fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
@@ -106,7 +106,7 @@ fn unlabelled_claims_hint(observed: &Observation) -> Option<String> {
 }
 
 /// Recreates the identity ConfigMap from the members, if they agree on the cluster id.
-fn adopt_identity(context: &Context<'_>) -> Step {
+fn recreate_state(context: &Context<'_>) -> Step {
     let observed = context.observed;
     if observed.members.iter().any(|member| member.is_deleting) {
         let why = "members of an earlier cluster of this name are being deleted";
@@ -117,7 +117,7 @@ fn adopt_identity(context: &Context<'_>) -> Step {
     let why = match ids.as_slice() {
         [id] => {
             return Step::act(
-                Action::AdoptIdentity { cluster_id: *id },
+                Action::RecreateState { cluster_id: *id },
                 "the identity ConfigMap is missing: recreating it with the members' cluster id",
             );
         }

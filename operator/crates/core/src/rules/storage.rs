@@ -71,7 +71,7 @@ pub(crate) fn compact_before_quota(context: &Context<'_>) -> Option<Step> {
         && observed.alarm(AlarmKind::Nospace).is_none()
         // An unfinished undo task needs the MVCC history that a compaction would discard.
         && !observed.tasks.iter().any(|task| task.spec.undo.is_some());
-    let plan = |revision| Action::UpdateIdentity(StateUpdate::PlanCompaction(revision));
+    let plan = |revision| Action::UpdateState(StateUpdate::PlanCompaction(revision));
     let why = "the store is approaching its quota: compacting its history";
     match persisted.planned_compaction {
         None if should_compact && revision > persisted.compacted_revision => {
@@ -102,7 +102,7 @@ fn compaction_threshold(live_data_percent: u64) -> u64 {
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let (observed, persisted) = (context.observed, context.persisted);
     let Some(alarm) = observed.alarm(AlarmKind::Nospace) else {
-        let finish = Action::UpdateIdentity(StateUpdate::ReclaimFinished);
+        let finish = Action::UpdateState(StateUpdate::ReclaimFinished);
         return persisted.reclaim_started_at.map(|_| Step::act(finish, "all alarms are cleared"));
     };
     let revision = compactable_revision(context)?;

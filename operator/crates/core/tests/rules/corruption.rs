@@ -43,8 +43,7 @@ impl Reconciler {
 
     #[track_caller]
     fn assert_replaces_after(&mut self, seconds: u64, name: &str) {
-        let start_replacement =
-            Action::UpdateIdentity(StateUpdate::ReplacementStarted(name.into()));
+        let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted(name.into()));
         assert_eq!(self.reconcile_after(seconds).action, start_replacement);
     }
 

@@ -168,7 +168,7 @@ fn next_action(spec: &ClusterSpec, observed: &Observation) -> Action {
 #[track_caller]
 fn next_change(spec: &ClusterSpec, observed: &Observation) -> StateUpdate {
     let action = next_action(spec, observed);
-    let Action::UpdateIdentity(change) = action else { panic!("{action:?}") };
+    let Action::UpdateState(change) = action else { panic!("{action:?}") };
     change
 }
 
@@ -437,7 +437,7 @@ fn rejected_action_does_not_block_other_actions() {
         [
             Action::ApplySharedObjects,
             Action::ExpandVolume { name: "m1".into(), bytes: 20 << 30 },
-            Action::UpdateIdentity(StateUpdate::ReplacementStarted("m3".into())),
+            Action::UpdateState(StateUpdate::ReplacementStarted("m3".into())),
         ]
     );
 }
@@ -554,7 +554,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
         desired_template_hash: TEMPLATE_HASH.into(),
         ..Observation::default()
     };
-    assert_eq!(next_action(&spec, &observed), Action::CreateIdentity { seed: "c-fresh".into() });
+    assert_eq!(next_action(&spec, &observed), Action::CreateState { seed: "c-fresh".into() });
     observed.unlabelled_members = vec!["c-x7k2m".into(), "c-z4d9w".into()];
     let assert_hint = |observed: &Observation| {
         let decision = assert_waits(&spec, observed);
@@ -569,7 +569,7 @@ fn cluster_does_not_bootstrap_over_existing_volumes() {
     fail_member(&mut observed, 1);
     assert_hint(&observed);
     observed.members = vec![member(1)];
-    let adopt = Action::AdoptIdentity { cluster_id: 7 };
+    let adopt = Action::RecreateState { cluster_id: 7 };
     assert_eq!(next_action(&spec, &observed), adopt);
 }
 
@@ -592,14 +592,14 @@ fn members_are_started_to_recover_a_lost_identity() {
         fail_member(&mut observed, id);
     }
     observed.members[1] = member(2);
-    assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
+    assert_eq!(next_action(&spec, &observed), Action::RecreateState { cluster_id: 7 });
 }
 
 #[test]
 fn deleted_identity_is_rebuilt_from_member_responses() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.persisted = None;
-    assert_eq!(next_action(&spec, &observed), Action::AdoptIdentity { cluster_id: 7 });
+    assert_eq!(next_action(&spec, &observed), Action::RecreateState { cluster_id: 7 });
     response_mut(&mut observed.members[2]).cluster_id = 8;
     assert_waits(&spec, &observed);
 }
@@ -922,7 +922,7 @@ fn with_failing_canary(waiting_reason: &str, seconds: u64) -> (ClusterSpec, Obse
 
 fn bad_template_of(decision: &Decision) -> Option<&BadTemplate> {
     match &decision.action {
-        Action::UpdateIdentity(StateUpdate::BadTemplate(bad)) => Some(bad),
+        Action::UpdateState(StateUpdate::BadTemplate(bad)) => Some(bad),
         _ => None,
     }
 }
@@ -1037,7 +1037,7 @@ fn make_slow(observed: &mut Observation, id: usize) {
 #[test]
 fn persistently_slow_member_gets_a_replacement_before_removal() {
     let (spec, mut observed) = with_slow_member(1801);
-    let start_replacement = Action::UpdateIdentity(StateUpdate::ReplacementStarted("m3".into()));
+    let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, start_replacement);
     assert_condition(&decision, "Degraded", "True", "MemberSlow");
@@ -1056,7 +1056,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
         let response = response_mut(&mut observed.members[member]);
         (response.raft_index, response.raft_applied_index) = (index, index);
     }
-    let start_replacement = Action::UpdateIdentity(StateUpdate::ReplacementStarted("m2".into()));
+    let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted("m2".into()));
     assert_eq!(next_action(&spec, &observed), start_replacement, "the member is lagging");
 }
 

@@ -60,7 +60,7 @@ fn a_single_member_on_a_local_volume_is_replaced_before_it_is_evicted() {
         observed.nodes = three_members.nodes;
         assert_eq!(observed.min_available(&spec), min_available);
         observed.nodes[1].is_cordoned = true;
-        let replace = Action::UpdateIdentity(StateUpdate::Relocate("m1".into()));
+        let replace = Action::UpdateState(StateUpdate::Relocate("m1".into()));
         assert_eq!(next_action(&spec, &observed) == replace, min_available.is_some());
         spec.pdb.enabled = false;
         assert_eq!(observed.min_available(&spec), None);
@@ -106,7 +106,7 @@ fn colocated_quorum_is_reported_and_rebalanced_if_possible() {
         observed.previous_status = first.status;
         assert!(is_wait(&decide(&spec, &observed, ago(1))));
         let actual = match next_action(&spec, &observed) {
-            Action::UpdateIdentity(StateUpdate::Rebalance(name)) => name,
+            Action::UpdateState(StateUpdate::Rebalance(name)) => name,
             _ => None,
         };
         assert_eq!(actual.as_deref(), member_to_move, "{zones:?} {nodes:?}");
@@ -172,7 +172,7 @@ fn relocation_is_cancelled_on_uncordon_or_a_stuck_learner() {
         observed.member_list.as_mut().unwrap().pop();
         assert!(is_wait(&decide(&spec, &observed, now())), "no other learner is added");
         let later = decide(&spec, &observed, now() + Duration::from_secs(3600)).action;
-        assert_eq!(later == Action::UpdateIdentity(start), is_stuck);
+        assert_eq!(later == Action::UpdateState(start), is_stuck);
     }
 }
 

@@ -119,7 +119,7 @@ fn in_place_restore_finishes_only_after_the_seed_restarts() {
         min_revision: 0,
         is_retiring_members: false,
     });
-    let finish_restore = Action::UpdateIdentity(StateUpdate::RestoreFinished);
+    let finish_restore = Action::UpdateState(StateUpdate::RestoreFinished);
     assert_eq!(next_action(&spec, &observed), finish_restore);
     observed.members[0].pod.as_mut().unwrap().template_hash = "restoring-hash".into();
     assert_ne!(next_action(&spec, &observed), finish_restore);

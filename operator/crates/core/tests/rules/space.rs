@@ -21,7 +21,7 @@ fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Ac
     let now = now() + Duration::from_secs(seconds);
     let action = decide(spec, observed, now).action;
     let change = match &action {
-        Action::UpdateIdentity(change) => change.clone(),
+        Action::UpdateState(change) => change.clone(),
         Action::CompactForSpace { revision } => StateUpdate::Compacted(*revision),
         _ => return action,
     };

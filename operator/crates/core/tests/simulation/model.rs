@@ -441,18 +441,18 @@ impl World {
     fn act(&mut self, observed: &Observation, action: &Action) {
         match action {
             Action::Wait(_) | Action::ApplySharedObjects | Action::SetFinalizer { .. } => {}
-            Action::CreateIdentity { seed } => {
+            Action::CreateState { seed } => {
                 assert!(self.persisted.is_none() && self.bootstraps == 0);
                 self.persisted =
                     Some(PersistedState { seed: seed.clone(), ..PersistedState::default() });
             }
-            Action::AdoptIdentity { cluster_id } => {
+            Action::RecreateState { cluster_id } => {
                 self.persisted = Some(PersistedState {
                     cluster_id: Some(*cluster_id),
                     ..PersistedState::default()
                 });
             }
-            Action::UpdateIdentity(change) => self.change_state(observed, change),
+            Action::UpdateState(change) => self.change_state(observed, change),
             Action::CreateMember { name, start } => self.create(observed, name, start),
             Action::SetStartMode { name, start, member_id } => {
                 let set = self.sets.get_mut(name).unwrap();
