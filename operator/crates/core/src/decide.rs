@@ -76,7 +76,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, membership::rebalance),
     (Scope::Members, storage::defragment),
     (Scope::Jobs, history::verify_history),
-    (Scope::Nothing, storage::report_full_store),
+    (Scope::NonBlocking, storage::report_full_store),
 ];
 
 /// Decides the next action for a cluster. A pure function.

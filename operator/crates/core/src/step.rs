@@ -101,7 +101,7 @@ pub(crate) enum Scope {
     /// Jobs that access the cluster as ordinary clients.
     Jobs,
     /// No part of the cluster: a hold with this scope blocks no changes.
-    Nothing,
+    NonBlocking,
 }
 
 /// Result of a rule. A rule that has nothing to do returns `None`.
@@ -199,7 +199,7 @@ impl Step {
                         Action::Task {
                             step: TaskStep::TestRestore | TaskStep::SafetyBackup,
                             ..
-                        } => Scope::Nothing,
+                        } => Scope::NonBlocking,
                         _ => rule_scope,
                     },
                     why,

@@ -87,7 +87,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
         return act(TaskStep::Begin, "a task requests an in-place restore");
     }
     // Keep managing the cluster in the meantime.
-    let hold = |why: &str| Some(Step::hold(Scope::Nothing, why));
+    let hold = |why: &str| Some(Step::hold(Scope::NonBlocking, why));
     match &restore.test_restore {
         JobState::Missing => return act(TaskStep::TestRestore, "test-restoring the backup"),
         JobState::Running => return hold("test-restoring the backup"),

@@ -58,7 +58,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     if is_rollout_deferred(observed) && !is_temporary {
-        return Some(Step::idle(Scope::Nothing, ROLLOUT_DEFERRED_MESSAGE));
+        return Some(Step::idle(Scope::NonBlocking, ROLLOUT_DEFERRED_MESSAGE));
     }
     let member = prefer_follower(observed, outdated())?;
     let name = &member.name;

@@ -131,7 +131,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
 /// Tells the user how to free space in a full store, when no other rule has helped.
 pub(crate) fn report_full_store(context: &Context<'_>) -> Option<Step> {
     let why = "the store is full: delete keys, or raise storage.size or config.quota";
-    context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::Nothing, why))
+    context.observed.alarm(AlarmKind::Nospace).map(|_| Step::idle(Scope::NonBlocking, why))
 }
 
 /// Expands one member's volume when the store is full of live data.
