@@ -102,7 +102,7 @@ pub async fn run(
     flags: Flags,
     endpoints: Vec<String>,
     options: DialOptions,
-    key: Option<String>,
+    age_key: Option<String>,
 ) -> anyhow::Result<()> {
     use std::io::IsTerminal;
     let log =
@@ -122,7 +122,7 @@ pub async fn run(
         let result = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(location.bucket);
         result.with_context(|| format!("cannot create the directory {}", location.bucket))?;
     }
-    let bucket = Bucket { store: location.open()?, key };
+    let bucket = Bucket { store: location.open()?, age_key };
     // Fails early if the age key file contains no key.
     bucket.encode(&crate::format::History::default())?;
     let spool_directory = flags.spool_directory().context("HOME is not set; use --spool-dir")?;
@@ -146,7 +146,7 @@ pub async fn run(
             .with_context(|| format!("cannot listen on {address}"))?;
         tokio::spawn(axum::serve(listener, router(archiver.clone())).into_future());
     }
-    tracing::info!(to = flags.to, is_encrypted = archiver.bucket.key.is_some(), spool = %spool_directory.display(), "archiving");
+    tracing::info!(to = flags.to, is_encrypted = archiver.bucket.age_key.is_some(), spool = %spool_directory.display(), "archiving");
 
     let shutdown_signal = stop_signal()?;
     let stop = CancellationToken::new();

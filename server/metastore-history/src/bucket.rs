@@ -84,18 +84,18 @@ pub struct UnreadableFile {
 pub struct Bucket {
     pub store: Arc<dyn ObjectStore>,
     /// The contents of `--age-key-file`. If set, new files are encrypted.
-    pub key: Option<String>,
+    pub age_key: Option<String>,
 }
 
 impl Bucket {
     /// Returns the file name extension of new files.
     pub fn extension(&self) -> String {
-        extension(self.key.as_deref())
+        extension(self.age_key.as_deref())
     }
 
     /// Returns a fingerprint of the set of `age` encryption keys, which reveals nothing about them.
     pub fn age_keys_fingerprint(&self) -> String {
-        let lines = self.key.iter().flat_map(|key| key.lines()).map(str::trim);
+        let lines = self.age_key.iter().flat_map(|age_key| age_key.lines()).map(str::trim);
         let keys: BTreeSet<_> =
             lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
         let digest = Sha256::digest(Vec::from_iter(keys).join("\n"));
@@ -121,11 +121,11 @@ impl Bucket {
     }
 
     pub fn encode(&self, history: &History) -> anyhow::Result<Bytes> {
-        encode(history, self.key.as_deref())
+        encode(history, self.age_key.as_deref())
     }
 
     pub fn decode(&self, name: &str, encoded: &[u8]) -> anyhow::Result<History> {
-        decode(name, encoded, self.key.as_deref())
+        decode(name, encoded, self.age_key.as_deref())
     }
 
     /// Fetches a file. `None` if it does not exist.
@@ -236,15 +236,15 @@ impl Bucket {
 }
 
 /// Returns the file name extension, which depends on whether files are encrypted.
-pub fn extension(key: Option<&str>) -> String {
-    format!("{COMPRESSED_SUFFIX}{}", if key.is_some() { ENCRYPTED_SUFFIX } else { "" })
+pub fn extension(age_key: Option<&str>) -> String {
+    format!("{COMPRESSED_SUFFIX}{}", if age_key.is_some() { ENCRYPTED_SUFFIX } else { "" })
 }
 
 /// Compresses and encrypts a file.
-pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
+pub fn encode(history: &History, age_key: Option<&str>) -> anyhow::Result<Bytes> {
     tokio::task::block_in_place(|| {
         let plain = history.encode_to_vec();
-        Ok(artifact::write(plain.as_slice(), &extension(key), key, Vec::new())?.into())
+        Ok(artifact::write(plain.as_slice(), &extension(age_key), age_key, Vec::new())?.into())
     })
 }
 
@@ -253,13 +253,13 @@ pub fn encode(history: &History, key: Option<&str>) -> anyhow::Result<Bytes> {
 /// # Errors
 /// [`UnreadableFile`] if the file is damaged or the key is wrong; callers may skip the file.
 /// Any other error means that no key was given.
-pub fn decode(name: &str, encoded: &[u8], key: Option<&str>) -> anyhow::Result<History> {
-    if name.ends_with(ENCRYPTED_SUFFIX) && key.is_none() {
+pub fn decode(name: &str, encoded: &[u8], age_key: Option<&str>) -> anyhow::Result<History> {
+    if name.ends_with(ENCRYPTED_SUFFIX) && age_key.is_none() {
         bail!("the archive is encrypted; use --age-key-file");
     }
     let history = tokio::task::block_in_place(|| {
         let mut plain = Vec::new();
-        artifact::read(encoded, name, key, &mut plain)?;
+        artifact::read(encoded, name, age_key, &mut plain)?;
         let history = History::decode(Bytes::from(plain))?;
         anyhow::ensure!(history.base.revision > 0, "the file is empty");
         Ok(history)

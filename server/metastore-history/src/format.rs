@@ -21,7 +21,7 @@ pub struct History {
     #[prost(int64, tag = "4")]
     pub complete_ms: i64,
     #[prost(bool, tag = "5")]
-    pub is_restart: bool,
+    pub is_fresh_start: bool,
 }
 
 /// Revisions that were committed after `after_ms`, and that the archiver received together at `until_ms`.
@@ -185,7 +185,7 @@ mod tests {
             leases: vec![Lease { id: 6, ttl: 7 }],
             base: Position { cluster_id: 3, revision: 4, digest: 8 },
             complete_ms: 9,
-            is_restart: true,
+            is_fresh_start: true,
         };
         let decoded =
             DynamicMessage::decode(message.unwrap(), history.encode_to_vec().as_slice()).unwrap();
@@ -195,7 +195,7 @@ mod tests {
             "leases": [{"id": "6", "ttl": "7"}],
             "base": {"clusterId": "3", "revision": "4", "digest": "8"},
             "completeMs": "9",
-            "isRestart": true,
+            "isFreshStart": true,
         });
         assert_eq!(serde_json::to_value(decoded).unwrap(), expected);
     }

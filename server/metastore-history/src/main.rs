@@ -260,11 +260,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
     let read = |path: &PathBuf| {
         std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
     };
-    let key = flags.age_key_file.as_ref().map(read).transpose()?;
+    let age_key = flags.age_key_file.as_ref().map(read).transpose()?;
     let scratch_dir = flags.scratch_dir.unwrap_or_else(std::env::temp_dir);
     let json_output = flags.write_out == "json";
     let bucket = |location: &str| {
-        anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, key: key.clone() })
+        anyhow::Ok(Bucket { store: Location::parse(location)?.open()?, age_key: age_key.clone() })
     };
     let Connection { endpoints, cacert, cert, key: tls_key, user, .. } = &flags.connection;
     let files = [
@@ -290,7 +290,7 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         Command::Incidents { keys, flags } => {
             let (selection, cluster) =
                 (&keys.plain_selection()?, &Cluster::new(&endpoints, options?)?);
-            let source = flags.source.open(key, &scratch_dir).await?;
+            let source = flags.source.open(age_key, &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             incidents::run(&flags, &reader, selection, json_output).await
         }
@@ -302,14 +302,14 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             if !matches!(selection.subject, Subject::Revert(_)) {
                 cluster.header(&selection.probe_key()).await?;
             }
-            let source = flags.source.open(key.clone(), &scratch_dir).await?;
+            let source = flags.source.open(age_key.clone(), &scratch_dir).await?;
             let reader = Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let show = if json_output {
                 |line: &str| eprintln!("{line}")
             } else {
                 |line: &str| _ = text::print(line)
             };
-            let report = undo::run(&flags, &reader, selection, key.as_deref(), show).await?;
+            let report = undo::run(&flags, &reader, selection, age_key.as_deref(), show).await?;
             if json_output {
                 print(true, &report, "")?;
             }
@@ -321,14 +321,14 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         Command::Show { keys, source, at, show_secrets } => {
             let (selection, cluster) = (&keys.selection()?, &Cluster::new(&endpoints, options?)?);
-            let source = source.open(key.clone(), &scratch_dir).await?;
+            let source = source.open(age_key.clone(), &scratch_dir).await?;
             let reader = &Reader::new(cluster, &source, selection, &scratch_dir).await?;
             let search = past::RestorePointSearch {
                 reader,
                 selection,
                 reverts_edits: true,
                 planned_at: None,
-                key: key.as_deref(),
+                age_key: age_key.as_deref(),
             };
             let progress = ProgressReporter::with_message("Searching the history");
             let past = search.past_state(at).await?;
@@ -346,11 +346,11 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
         }
         Command::Log { keys, flags } => {
             let selection = keys.plain_selection()?;
-            let source = flags.source.open(key, &scratch_dir).await?;
+            let source = flags.source.open(age_key, &scratch_dir).await?;
             log::run(&flags, &source, &Cluster::new(&endpoints, options?)?, &selection, json_output)
                 .await
         }
-        Command::Archive(flags) => archiver::run(flags, endpoints, options?, key).await,
+        Command::Archive(flags) => archiver::run(flags, endpoints, options?, age_key).await,
         Command::Status { from, verify } => {
             let directory = verify.then_some(scratch_dir.as_path());
             let progress = ProgressReporter::with_message("Reading the archive");

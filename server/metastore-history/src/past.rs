@@ -104,7 +104,7 @@ pub struct RestorePointSearch<'a> {
     /// The revision at which the confirmed plan was made. Later incidents are ignored.
     pub planned_at: Option<i64>,
     /// The `age` encryption keys that decrypt `revert=FILE`.
-    pub key: Option<&'a str>,
+    pub age_key: Option<&'a str>,
 }
 
 /// Returns the key range to search for incidents. For Kubernetes objects, that is the whole registry prefix.
@@ -548,7 +548,7 @@ impl RestorePointSearch<'_> {
                 (first - 1, events)
             }
             Err(_) => {
-                let saved = saved::read(Path::new(undo_ref), self.key)?;
+                let saved = saved::read(Path::new(undo_ref), self.age_key)?;
                 let probe = saved
                     .events()
                     .next()

@@ -91,15 +91,15 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Downloads and opens a snapshot from an object store. `key` is the age decryption key.
+    /// Downloads and opens a snapshot from an object store.
     pub async fn download(
         store: &dyn ObjectStore,
         name: &str,
-        key: Option<String>,
+        age_key: Option<String>,
         scratch_dir: &Path,
     ) -> anyhow::Result<Self> {
         let file = scratch_file(scratch_dir)?;
-        artifact::download(store, name.to_owned(), key, None, file.try_clone()?).await?;
+        artifact::download(store, name.to_owned(), age_key, None, file.try_clone()?).await?;
         tokio::task::block_in_place(|| Self::from_file(file, Path::new("the snapshot")))
             .with_context(|| format!("cannot read {name}"))
     }

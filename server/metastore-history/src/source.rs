@@ -31,7 +31,7 @@ pub enum Source {
 }
 
 impl Flags {
-    pub async fn open(&self, key: Option<String>, scratch_dir: &Path) -> anyhow::Result<Source> {
+    pub async fn open(&self, age_key: Option<String>, tmp_dir: &Path) -> anyhow::Result<Source> {
         let Some(from) = &self.from else { return Ok(Source::Cluster) };
         let _progress = ProgressReporter::with_message("Reading --from");
         let is_artifact = from.ends_with(COMPRESSED_SUFFIX) || from.ends_with(ENCRYPTED_SUFFIX);
@@ -42,7 +42,7 @@ impl Flags {
             Path::new(from).is_file()
         };
         if !is_file {
-            let bucket = Bucket { store: Location::parse(from)?.open()?, key };
+            let bucket = Bucket { store: Location::parse(from)?.open()?, age_key };
             return Ok(Source::Archive(Timeline::open_selected(&bucket, self.timeline).await?));
         }
         anyhow::ensure!(
@@ -54,6 +54,6 @@ impl Flags {
         }
         let (directory, name) = from.rsplit_once('/').unwrap_or((".", from));
         let store = Location::parse(&format!("{directory}/"))?.open()?;
-        Ok(Source::Snapshot(Snapshot::download(&store, name, key, scratch_dir).await?))
+        Ok(Source::Snapshot(Snapshot::download(&store, name, age_key, tmp_dir).await?))
     }
 }

@@ -16,7 +16,7 @@ pub fn now_ms() -> i64 {
 }
 
 /// Returns the later of two times. Ignores a time far in the future, which comes from a wrong clock.
-pub fn max_plausible_time(first_ms: i64, second_ms: i64) -> i64 {
+pub fn later_valid_time(first_ms: i64, second_ms: i64) -> i64 {
     let now = now_ms();
     [first_ms, second_ms]
         .into_iter()

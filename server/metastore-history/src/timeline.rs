@@ -11,7 +11,7 @@ use crate::bucket::{Bucket, ChangeFile, Heartbeat, SnapshotFile, TimelineStart, 
 use crate::cluster::Cluster;
 use crate::format::{Changes, Event, History, Position};
 use crate::snapshot::Snapshot;
-use crate::text::{RestorePoint, SECOND_MS, format_time, max_plausible_time};
+use crate::text::{RestorePoint, SECOND_MS, format_time, later_valid_time};
 
 const MAX_CONCURRENT_FETCHES: usize = 8;
 /// How many extra unmerged files from before the start revision are read: the files of two archivers can overlap.
@@ -173,7 +173,7 @@ impl Timeline {
         };
         match self.heartbeat {
             Some(heartbeat) if heartbeat.revision <= revision => {
-                end.complete_ms = max_plausible_time(end.complete_ms, heartbeat.time_ms)
+                end.complete_ms = later_valid_time(end.complete_ms, heartbeat.time_ms)
             }
             Some(heartbeat) => {
                 damage = damage.or(Some(Damage::Missing { revision, until: heartbeat.revision }))
@@ -316,9 +316,9 @@ impl Timeline {
             !self.snapshots.is_empty(),
             "it has no snapshot, so no restore point can be exported"
         );
-        let Bucket { store, key } = &self.bucket;
+        let Bucket { store, age_key } = &self.bucket;
         for file in &self.snapshots {
-            Snapshot::download(store, &file.name, key.clone(), scratch_dir).await?;
+            Snapshot::download(store, &file.name, age_key.clone(), scratch_dir).await?;
         }
         Ok(())
     }
@@ -404,7 +404,7 @@ impl Timeline {
             let snapshot = Snapshot::download(
                 &self.bucket.store,
                 &file.name,
-                self.bucket.key.clone(),
+                self.bucket.age_key.clone(),
                 scratch_dir,
             )
             .await;

@@ -147,8 +147,8 @@ pub async fn preview(
     scratch_dir: &Path,
 ) -> anyhow::Result<ReportRequest> {
     let reader = &Reader::new(cluster, source, selection, scratch_dir).await?;
-    let search =
-        RestorePointSearch { reader, selection, reverts_edits: false, planned_at: None, key: None };
+    let (reverts_edits, planned_at, age_key) = (false, None, None);
+    let search = RestorePointSearch { reader, selection, reverts_edits, planned_at, age_key };
     let mut past = match search.last_change_of_key().await {
         Err(error) if error.is::<NothingToUndo>() => return Ok(ReportRequest::default()),
         past => past?,
@@ -189,16 +189,16 @@ pub async fn run(
     flags: &Flags,
     reader: &Reader<'_>,
     selection: &Selection,
-    key: Option<&str>,
+    age_key: Option<&str>,
     print: fn(&str),
 ) -> anyhow::Result<Report> {
     let reverts_edits = flags.options.exact || flags.options.overwrite;
-    let search =
-        RestorePointSearch { reader, selection, reverts_edits, planned_at: flags.planned_at, key };
+    let planned_at = flags.planned_at;
+    let search = RestorePointSearch { reader, selection, reverts_edits, planned_at, age_key };
     let progress = ProgressReporter::with_message("Searching the history");
     let past = search.past_state(flags.at).await?;
     drop(progress);
-    let mut undo = Undo::new(reader.cluster, &past, flags, key, print);
+    let mut undo = Undo::new(reader.cluster, &past, flags, age_key, print);
     undo.run().await?;
     let Report { create, change, delete, not_written, .. } = undo.report;
     let is_end_of_snapshot = matches!(reader.source, Source::Snapshot(_))

@@ -177,7 +177,8 @@ async fn take_snapshot(
     ensure!(is_same_history, "the cluster lacks the last revision of timeline {timeline}");
     let name = bucket.snapshot_name(timeline, revision, time_ms, access_version)?;
     file.rewind()?;
-    let (bytes, _) = artifact::upload(bucket.store.clone(), name, bucket.key.clone(), file).await?;
+    let (bytes, _) =
+        artifact::upload(bucket.store.clone(), name, bucket.age_key.clone(), file).await?;
     tracing::info!(timeline, revision, bytes, "uploaded a snapshot");
     Ok(())
 }

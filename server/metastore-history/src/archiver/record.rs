@@ -17,7 +17,7 @@ use super::previous::PrevKvWatch;
 use super::state::{Archiver, HEARTBEAT_INTERVALS};
 use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::{Changes, History, Lease};
-use crate::text::{max_plausible_time, milliseconds, now_ms};
+use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::TimelineEnd;
 
 /// A change file that reaches this size is spooled without waiting for the end of the upload interval.
@@ -94,7 +94,8 @@ impl Recorder<'_> {
             let complete_ms = now_ms();
             let base = cluster.position(cluster.header(&all_keys).await?.revision).await?;
             let base = base.context("the newest revision was compacted before it could be read")?;
-            self.file = Some(History { base, complete_ms, is_restart: true, ..History::default() });
+            self.file =
+                Some(History { base, complete_ms, is_fresh_start: true, ..History::default() });
         }
         let start = self.file.get_or_insert_default().base;
         let mut watch = PrevKvWatch::start_after(self.archiver, start.revision).await?;
@@ -118,7 +119,7 @@ impl Recorder<'_> {
                 events = watch.next() => {
                     let events = events?;
                     self.bytes += events.iter().map(Message::encoded_len).sum::<usize>();
-                    until_ms = max_plausible_time(now_ms(), max_plausible_time(until_ms, file.complete_ms));
+                    until_ms = later_valid_time(now_ms(), later_valid_time(until_ms, file.complete_ms));
                     match file.changes.last_mut().filter(|last| last.until_ms == until_ms) {
                         Some(last) => last.events.extend(events),
                         None => file.changes.push(Changes { after_ms: file.complete_ms, until_ms, events }),
@@ -153,7 +154,7 @@ impl Recorder<'_> {
                 && revision <= file.last_revision()
             {
                 pending_polls.pop_front();
-                file.complete_ms = max_plausible_time(file.complete_ms, requested_ms);
+                file.complete_ms = later_valid_time(file.complete_ms, requested_ms);
                 if revision <= file.base.revision {
                     self.archiver.confirm_unchanged(file.base, requested_ms);
                 }

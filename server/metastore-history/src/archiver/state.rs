@@ -63,7 +63,7 @@ impl Archiver {
         if let Some((_, end)) = &mut self.progress.lock().archived
             && end.position == position
         {
-            end.complete_ms = crate::text::max_plausible_time(end.complete_ms, time_ms);
+            end.complete_ms = crate::text::later_valid_time(end.complete_ms, time_ms);
         }
     }
 

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::state::{Archiver, HEARTBEAT_INTERVALS, HEARTBEAT_TTL_INTERVALS, Progress};
 use crate::bucket::{Heartbeat, TimelineStart, UnreadableFile};
 use crate::format::{History, Position};
-use crate::text::{max_plausible_time, milliseconds, now_ms};
+use crate::text::{later_valid_time, milliseconds, now_ms};
 use crate::timeline::{Damage, Timeline, TimelineEnd};
 
 /// A standby archiver uploads a file only after the file has been in the spool for this many upload intervals.
@@ -194,7 +194,7 @@ impl<'a> Uploader<'a> {
             if let Ok(end) = end {
                 let revision = end.position.revision;
                 let continues_timeline = file.position(revision) == Some(end.position);
-                let is_already_archived = !file.is_restart
+                let is_already_archived = !file.is_fresh_start
                     && file.last_revision() < revision
                     && self.timeline_contains(number, file.end()).await?;
                 if continues_timeline && file.last_revision() > revision {
@@ -212,7 +212,7 @@ impl<'a> Uploader<'a> {
                 }
                 if continues_timeline || is_already_archived {
                     let end = TimelineEnd {
-                        complete_ms: max_plausible_time(end.complete_ms, file.complete_ms),
+                        complete_ms: later_valid_time(end.complete_ms, file.complete_ms),
                         ..end
                     };
                     self.record_archived(number, end, file.changes.is_empty()).await?;
@@ -343,7 +343,7 @@ impl<'a> Uploader<'a> {
             );
             // An archiver that uploads old files must not move the heartbeat's revision and time backwards.
             let is_newer = |heartbeat: &Heartbeat| {
-                max_plausible_time(heartbeat.time_ms, end.complete_ms) != end.complete_ms
+                later_valid_time(heartbeat.time_ms, end.complete_ms) != end.complete_ms
             };
             let newer = bucket.heartbeat(timeline).await?.filter(is_newer);
             let (revision, time_ms) = newer
@@ -361,11 +361,11 @@ impl<'a> Uploader<'a> {
         }
         self.newest = Some(NewestTimeline { number: timeline, end: Ok(end) });
         let Progress { archived, uploaded_ms, .. } = &mut *self.archiver.progress.lock();
-        *uploaded_ms = max_plausible_time(*uploaded_ms, end.complete_ms);
+        *uploaded_ms = later_valid_time(*uploaded_ms, end.complete_ms);
         let confirmed_ms = archived.map_or(0, |(_, previous_end)| previous_end.complete_ms);
         *archived = Some((
             timeline,
-            TimelineEnd { complete_ms: max_plausible_time(end.complete_ms, confirmed_ms), ..end },
+            TimelineEnd { complete_ms: later_valid_time(end.complete_ms, confirmed_ms), ..end },
         ));
         Ok(())
     }
