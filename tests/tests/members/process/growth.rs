@@ -140,7 +140,7 @@ async fn a_removal_does_not_rely_on_a_member_that_cannot_vote_yet() {
         let link = Some(Link::default());
         let options = ClusterOptions { link, ..ClusterOptions::new(Binary::MetaStore) };
         let mut cluster = Cluster::start_with_options(options, 3).await;
-        cluster.members[0].client().put("large", &"v".repeat(1 << 20)).await.unwrap();
+        cluster.members[0].client().put("large", "v".repeat(1 << 20)).await.unwrap();
         // The new member responds to heartbeats, but never receives the large entry.
         let (newest, _) = cluster.spawn_member(false).await;
         cluster.relays[newest].set(Link { stalls_at_bytes: Some(8192), ..Link::default() });
