@@ -395,12 +395,14 @@ async fn a_cluster_survives_a_member_restarting_without_its_data() {
         std::fs::remove_dir_all(cluster.members[victim].data_dir()).unwrap();
         // With --initial-cluster-state=new, the member reuses its ID but has lost its Raft vote.
         cluster.members[victim].respawn();
+        let exit =
+            cluster.members[victim].wait_for_exit("its data is gone", Duration::from_secs(60));
+        assert!(!exit.await.success());
         let other = (victim + 1) % 3;
         let client = cluster.members[other].client();
         client.put("a", "2").await.unwrap();
         let (pair, _) = client.get("a").await.unwrap();
         assert_eq!(pair.unwrap().value, "2");
-        eprintln!("exit status of the wiped member: {:?}", cluster.members[victim].try_wait());
     })
     .await;
 }
