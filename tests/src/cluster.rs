@@ -69,7 +69,7 @@ impl ClusterOptions {
         }
         let relay = self.link.map(|link| Relay::start(&builder.peer_address(), link));
         if let Some(relay) = &relay {
-            builder = builder.behind_relay(relay.address());
+            builder = builder.advertise_peer(relay.address());
         }
         (builder, relay)
     }

@@ -71,7 +71,7 @@ pub struct MemberBuilder {
     peer_scheme: &'static str,
     peer_port: u16,
     /// `host:port` of the fault-injecting TCP proxy through which peers connect.
-    relay: Option<String>,
+    advertised_peer: Option<String>,
     /// Latency added to each fsync.
     sync_delay: Option<Duration>,
     /// The names and peer URLs of all initial members; empty for a single-member cluster.
@@ -102,7 +102,7 @@ impl MemberBuilder {
             client_port: free_port(),
             peer_scheme: "http",
             peer_port: free_port(),
-            relay: None,
+            advertised_peer: None,
             sync_delay: None,
             initial_cluster: Vec::new(),
             is_joining: false,
@@ -154,9 +154,9 @@ impl MemberBuilder {
         format!("127.0.0.1:{}", self.peer_port)
     }
 
-    /// Advertises a relay's `host:port` to peers. The relay must forward to [`peer_address`](Self::peer_address).
-    pub fn behind_relay(mut self, relay: String) -> Self {
-        self.relay = Some(relay);
+    /// Advertises this `host:port` to peers instead of [`peer_address`](Self::peer_address), e.g. that of a relay.
+    pub fn advertise_peer(mut self, address: String) -> Self {
+        self.advertised_peer = Some(address);
         self
     }
 
@@ -239,7 +239,7 @@ impl MemberBuilder {
 
     /// The URL that other members use.
     pub fn peer_url(&self) -> String {
-        let address = self.relay.clone().unwrap_or_else(|| self.peer_address());
+        let address = self.advertised_peer.clone().unwrap_or_else(|| self.peer_address());
         format!("{}://{address}", self.peer_scheme)
     }
 

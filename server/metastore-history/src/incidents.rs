@@ -53,7 +53,7 @@ pub async fn run(
     let since = flags.since.or(is_archive.then(|| RestorePoint::TimeMs(now_ms() - DAY_MS)));
     let start = match since {
         Some(RestorePoint::Revision(revision)) => revision,
-        Some(RestorePoint::TimeMs(time_ms)) => reader.start_at(time_ms).await,
+        Some(RestorePoint::TimeMs(time_ms)) => reader.start_revision(time_ms).await,
         None => 1,
     };
     let mut detector = Detector::new(selection.registry.clone());

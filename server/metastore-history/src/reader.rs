@@ -176,7 +176,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a start revision for a search that covers everything since `time_ms`.
-    pub async fn start_at(&self, time_ms: i64) -> i64 {
+    pub async fn start_revision(&self, time_ms: i64) -> i64 {
         let (Source::Archive(timelines), Some(end)) = (self.source, &self.end) else { return 1 };
         let Some(newest) = timelines.last().filter(|newest| newest.start.time_ms <= time_ms) else {
             return 1;

@@ -36,7 +36,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
         let builders = ["a", "b"].map(|name| {
             let builder = MemberBuilder::new(server_under_test()).name(name);
             let address = to_localhost(builder.peer_address());
-            builder.behind_relay(address)
+            builder.advertise_peer(address)
         });
         if resolve(builders[0].peer_address()).is_ipv4() {
             eprintln!("SKIPPED: localhost does not resolve to ::1 first");
@@ -60,7 +60,7 @@ async fn equivalent_ipv6_notations_are_equal() {
         let ipv4_mapped_address =
             builder.client_address().replace("127.0.0.1", "[::ffff:127.0.0.1]");
         let member = builder
-            .behind_relay("[fd11::1]:2380".to_owned())
+            .advertise_peer("[fd11::1]:2380".to_owned())
             .initial_cluster(vec![("default".into(), "http://[FD11:0:0::0001]:2380".into())])
             .flag(format!("--listen-client-urls=http://{ipv4_mapped_address}"));
         member.start().await.client().put("a", "b").await.unwrap();

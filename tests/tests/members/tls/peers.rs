@@ -157,7 +157,7 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
     }
     let address = udp_socket.local_addr().unwrap().ip();
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let builder = MemberBuilder::new(server_under_test()).behind_relay(format!("{address}:1"));
+    let builder = MemberBuilder::new(server_under_test()).advertise_peer(format!("{address}:1"));
     let members = vec![
         (builder.member_name().to_owned(), builder.peer_url()),
         ("peer".to_owned(), format!("http://{}", peer.local_addr().unwrap())),

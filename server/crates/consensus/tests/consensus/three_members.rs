@@ -70,7 +70,7 @@ async fn entries_are_sent_once_to_each_follower() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn application_calls_are_pipelined_and_time_out() {
+async fn peer_calls_are_pipelined_and_time_out() {
     let cluster = Cluster::with_voters(3, test_options()).await;
     let caller = cluster.consensus(1).clone();
     let hanging_call = {
