@@ -56,7 +56,7 @@ macro_rules! methods {
 
 // Columns: call kind, RPC, learner policy, allowed clients, handler. A `custom` handler does its own admission. The
 // table is searched linearly, so the hottest RPCs come first. `All` skips only the check at admission: the handler or
-// the apply thread may still check permissions.
+// the apply thread may still check permissions. `Delegated` leaves the checks to the RPCs that the handler calls.
 methods! {
     unary RANGE key_value::is_allowed_on_learner, All => key_value::range;
     unary PUT voters_only, All => key_value::put;
