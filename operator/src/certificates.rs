@@ -134,11 +134,11 @@ pub(crate) async fn observe(
     let renewal_horizon = now.checked_add(to_signed(renew_before(cluster)));
     let renewal_horizon = renewal_horizon.unwrap_or(Timestamp::MAX);
     let leaves = leaves(cluster);
-    let mut authorities = BTreeMap::new();
+    let mut ca_by_name = BTreeMap::new();
     for name in ca_secret_names(&leaves) {
         let secret = api.get_opt(name).await?;
         let ca = secret.and_then(|secret| CertificateAuthority::read(&secret).ok());
-        authorities.extend(ca.map(|ca| (name, ca)));
+        ca_by_name.extend(ca.map(|ca| (name, ca)));
     }
     for leaf in &leaves {
         observed.is_enabled = true;
@@ -150,7 +150,7 @@ pub(crate) async fn observe(
                 observed.problem = Some((reasons::NAME_CONFLICT.to_owned(), problem));
                 continue;
             }
-            let ca = authorities.get(ca);
+            let ca = ca_by_name.get(ca);
             if leaf.needs_issuing(secret.as_ref(), ca, now, renewal_horizon) {
                 observed.due.push(leaf.secret.clone());
             }
@@ -178,8 +178,8 @@ pub(crate) async fn observe(
     }
     // Advance a CA rotation only after all certificates have caught up with the previous step.
     if observed.due.is_empty() {
-        authorities.retain(|_, ca| ca.next_step(cluster, now).is_some());
-        observed.due.extend(authorities.into_keys().cloned());
+        ca_by_name.retain(|_, ca| ca.next_step(cluster, now).is_some());
+        observed.due.extend(ca_by_name.into_keys().cloned());
     }
     Ok(observed)
 }
