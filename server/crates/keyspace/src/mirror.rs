@@ -156,7 +156,7 @@ impl MirrorTracker {
     }
 
     /// Maps the local Raft term to the term in response headers, which must never decrease for the same cluster id. A
-    /// mirror takes over the source's cluster id, and some clients would reject it if it reported a lower term.
+    /// mirror adopts the source's cluster id, and some clients would reject it if it reported a lower term.
     pub fn term(&self, Term(local_term): Term) -> u64 {
         match &**self.record.load() {
             None => local_term,
