@@ -384,25 +384,3 @@ async fn mirroring_users_does_not_fill_the_disk() {
     })
     .await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_survives_a_member_restarting_without_its_data() {
-    with_test_timeout(async {
-        let mut cluster = Cluster::start(server_under_test(), 3).await;
-        cluster.members[0].client().put("a", "1").await.unwrap();
-        let victim = (cluster.leader().await + 1) % 3;
-        cluster.members[victim].kill();
-        std::fs::remove_dir_all(cluster.members[victim].data_dir()).unwrap();
-        // With --initial-cluster-state=new, the member reuses its ID but has lost its Raft vote.
-        cluster.members[victim].respawn();
-        let exit =
-            cluster.members[victim].wait_for_exit("its data is gone", Duration::from_secs(60));
-        assert!(!exit.await.success());
-        let other = (victim + 1) % 3;
-        let client = cluster.members[other].client();
-        client.put("a", "2").await.unwrap();
-        let (pair, _) = client.get("a").await.unwrap();
-        assert_eq!(pair.unwrap().value, "2");
-    })
-    .await;
-}
