@@ -269,7 +269,7 @@ fn identity_from_members(
              this member with MemberAdd first"
         ))
     })?;
-    if !local.name.is_empty() {
+    if !local.name.is_empty() || !local.client_urls.is_empty() {
         return Err(BootstrapError::Configuration(format!(
             "member {:x} has already been bootstrapped: its data directory is gone; remove the \
              member from the cluster and add it again",

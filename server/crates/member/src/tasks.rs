@@ -276,6 +276,7 @@ pub async fn catch_up(member: &Member) -> bool {
         tracing::info!(
             "applied-index" = member.applied_index(),
             "has-leader" = member.replication.leader().is_some(),
+            "pending-voter" = member.is_pending_voter(),
             "catching up before serving clients"
         );
     }

@@ -311,8 +311,8 @@ impl Member {
         let raft_voters = self.replication.consensus.voters();
         member_list
             .voters()
-            // A member that has not published its name may join again without its data, so it must never have voted.
-            .filter(|member| !member.name.is_empty())
+            // A member that has published nothing may join again without its data, so it must never have voted.
+            .filter(|member| !member.name.is_empty() || !member.client_urls.is_empty())
             .map(|member| member.id())
             .filter(|id| !raft_voters.contains(id))
             .filter(|id| self.replication.peer_health.active_for(*id).is_some())
