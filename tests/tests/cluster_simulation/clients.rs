@@ -353,7 +353,7 @@ pub(crate) async fn watch_member(
     };
     let _ = tokio::time::timeout(duration, async {
         while let Some(output) = responses.recv().await {
-            let response = output.to_response(0, 0, 0);
+            let response = output.to_response();
             assert!(!response.canceled, "watch cancelled without a compaction: {response:?}");
             if response.created {
                 continue;
@@ -394,7 +394,7 @@ async fn watch(
             () = sender.closed(), if final_revision.is_none() => final_revision = Some(keyspace.reader().revision()),
             output = std::future::poll_fn(|context| stream.poll_next(context)) => {
                 let Some(output) = output else { return };
-                let events = output.to_response(0, 0, 0).events;
+                let events = output.to_response().events;
                 delivered_revision = events.last().map_or(delivered_revision, |event| to_change(event).revision);
                 let _ = sender.send(output);
             }

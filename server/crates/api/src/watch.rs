@@ -17,12 +17,12 @@ use metastore_grpc::{CallMetrics, RequestBody, ResponseBody, call, rpc};
 use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::limits::{Reservation, Resource};
-use metastore_proto::WATCH_BATCH_EVENTS_KEY;
 use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
 };
+use metastore_proto::{MemberId, Term, WATCH_BATCH_EVENTS_KEY};
 use metastore_telemetry::metrics::METRICS;
 use metastore_watch::WatchOutput;
 use prost::Message;
@@ -262,7 +262,8 @@ impl WatchBody {
 
     fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
         let header = self.keyspace.header_at(0);
-        let (cluster, member, term) = (header.cluster_id, header.member_id, header.raft_term);
+        let (cluster, member, term) =
+            (header.cluster_id, MemberId(header.member_id), Term(header.raft_term));
         let length = output.encoded_len(cluster, member, term);
         let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
         buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 
 use bytes::{BufMut, Bytes};
 use metastore_proto::etcdserverpb::{ResponseHeader, WatchResponse};
+use metastore_proto::{MemberId, Term};
 use prost::Message;
 use prost::encoding::{bool, encode_key, encode_varint, int64};
 
@@ -67,12 +68,13 @@ impl WatchOutput {
         !self.has_events() && !self.created && !self.canceled
     }
 
-    fn header(&self, cluster_id: u64, member_id: u64, term: u64) -> ResponseHeader {
-        ResponseHeader { cluster_id, member_id, revision: self.header_revision, raft_term: term }
+    fn header(&self, cluster_id: u64, member_id: MemberId, term: Term) -> ResponseHeader {
+        let revision = self.header_revision;
+        ResponseHeader { cluster_id, member_id: member_id.0, revision, raft_term: term.0 }
     }
 
     /// The size of the encoded response, including its events.
-    pub fn encoded_len(&self, cluster_id: u64, member_id: u64, term: u64) -> usize {
+    pub fn encoded_len(&self, cluster_id: u64, member_id: MemberId, term: Term) -> usize {
         let header_len = self.header(cluster_id, member_id, term).encoded_len();
         let mut length = 1 + prost::encoding::encoded_len_varint(header_len as u64) + header_len;
         if self.watch_id != 0 {
@@ -93,8 +95,8 @@ impl WatchOutput {
     pub fn encode_head(
         &self,
         cluster_id: u64,
-        member_id: u64,
-        term: u64,
+        member_id: MemberId,
+        term: Term,
         buffer: &mut impl BufMut,
     ) {
         let header = self.header(cluster_id, member_id, term);
@@ -123,10 +125,10 @@ impl WatchOutput {
         }
     }
 
-    /// Decodes into an ordinary message, for the JSON gateway and tests.
-    pub fn to_response(&self, cluster_id: u64, member_id: u64, term: u64) -> WatchResponse {
-        let mut buffer = Vec::with_capacity(self.encoded_len(cluster_id, member_id, term));
-        self.encode_head(cluster_id, member_id, term, &mut buffer);
+    /// Decodes into an ordinary message, for tests. The cluster id, member id and term are 0.
+    pub fn to_response(&self) -> WatchResponse {
+        let mut buffer = Vec::new();
+        self.encode_head(0, MemberId(0), Term(0), &mut buffer);
         buffer.put_slice(&self.events);
         WatchResponse::decode(Bytes::from(buffer)).expect("the hub encodes valid responses")
     }
@@ -196,9 +198,12 @@ mod tests {
             events: entries(&[1, 200]),
         };
         for output in [full, WatchOutput::default()] {
-            let response = output.to_response(1 << 63, 2, 3);
+            let mut buffer = Vec::<u8>::new();
+            output.encode_head(1 << 63, MemberId(2), Term(3), &mut buffer);
+            buffer.extend_from_slice(&output.events);
+            let response = WatchResponse::decode(buffer.as_slice()).unwrap();
             let expected = WatchResponse {
-                header: Some(output.header(1 << 63, 2, 3)),
+                header: Some(output.header(1 << 63, MemberId(2), Term(3))),
                 watch_id: output.watch_id,
                 created: output.created,
                 canceled: output.canceled,
@@ -208,7 +213,7 @@ mod tests {
                 events: WatchResponse::decode(output.events.clone()).unwrap().events,
             };
             assert_eq!(response, expected);
-            assert_eq!(expected.encoded_len(), output.encoded_len(1 << 63, 2, 3));
+            assert_eq!(expected.encoded_len(), output.encoded_len(1 << 63, MemberId(2), Term(3)));
         }
     }
 
@@ -216,12 +221,12 @@ mod tests {
     fn fragments_split_between_events_only() {
         let output =
             WatchOutput { events: entries(&[100, 100, 5000, 100, 100]), ..WatchOutput::default() };
-        let all = output.to_response(0, 0, 0).events;
+        let all = output.to_response().events;
         let fragments = output.clone().into_fragments(400);
         let flags: Vec<bool> = fragments.iter().map(|part| part.fragment).collect();
         assert_eq!(flags, [true, true, false]);
         let joined: Vec<mvccpb::Event> =
-            fragments.iter().flat_map(|part| part.to_response(0, 0, 0).events).collect();
+            fragments.iter().flat_map(|part| part.to_response().events).collect();
         assert_eq!(joined, all);
         assert_eq!(output.clone().into_fragments(1 << 20), [output]);
     }

@@ -699,7 +699,7 @@ fn identical_watchers_share_their_events() {
             panic!("expected events");
         };
         pointers.insert(output.events.as_ptr());
-        assert_eq!(output.to_response(0, 0, 0).events.len(), 2);
+        assert_eq!(output.to_response().events.len(), 2);
         // Leak it, so that its address is not reused.
         std::mem::forget(output);
     }
