@@ -372,7 +372,7 @@ fn open_log(
 ) -> Result<RaftLog, RepairError> {
     let log_directory = assemble::log_directory(config);
     let log_identity =
-        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 };
+        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id };
     let options = LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() };
     let storage = Storage {
         engines,

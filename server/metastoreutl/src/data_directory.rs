@@ -93,7 +93,7 @@ impl OpenDirectory {
         let log = RaftLog::open_inline(
             Arc::new(RealDisk),
             &log_directory,
-            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id.0 },
+            LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id },
             LogOptions::default(),
         )?;
         if let Some(problem) = Health::open(&member_directory, Vec::new())?.problem() {

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metastore_raft_log::simulation::SimulatedDisk;
-use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, RaftLog, Term};
+use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, MemberId, RaftLog, Term};
 
 const DIRECTORY: &str = "/log";
-const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: 2 };
+const IDENTITY: LogIdentity = LogIdentity { cluster_id: 1, member_id: MemberId(2) };
 /// Must match `segment.rs`.
 const SEGMENT_HEADER_BYTES: usize = 8192;
 const RECORD_HEADER_BYTES: usize = 24;

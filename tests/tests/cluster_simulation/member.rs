@@ -353,7 +353,7 @@ impl Process {
             unsafe_no_sync: environment.skips_sync,
             ..LogOptions::default()
         };
-        let log_identity = LogIdentity { cluster_id: CLUSTER_ID, member_id: id };
+        let log_identity = LogIdentity { cluster_id: CLUSTER_ID, member_id: MemberId(id) };
         let (disk, path) = (Arc::new(self.disk.clone()), Path::new(LOG_DIRECTORY));
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;

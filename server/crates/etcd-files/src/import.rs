@@ -463,7 +463,7 @@ fn copy_history(
 fn create_log(member: &NewMember, directory: &Path) -> Result<(), ImportError> {
     let identity = LogIdentity {
         cluster_id: member.identity.cluster_id,
-        member_id: member.identity.member_id.0,
+        member_id: member.identity.member_id,
     };
     let log = RaftLog::open(Arc::new(RealDisk), directory, identity, LogOptions::default())?;
     let (Term(term), MemberId(voted_for)) = member.vote;

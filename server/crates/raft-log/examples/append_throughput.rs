@@ -8,7 +8,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use metastore_raft_log::{
-    LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, Observer, RaftLog, RealDisk, Term,
+    LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId, Observer, RaftLog,
+    RealDisk, Term,
 };
 
 const PAYLOAD_BYTES: usize = 300;
@@ -40,7 +41,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let totals = Arc::new(Totals::default());
     let options = LogOptions { observer: Some(totals.clone()), ..LogOptions::default() };
-    let identity = LogIdentity { cluster_id: 1, member_id: 1 };
+    let identity = LogIdentity { cluster_id: 1, member_id: MemberId(1) };
     let open_started = Instant::now();
     let log = RaftLog::open(Arc::new(RealDisk), directory.as_ref(), identity, options)?;
     println!("opened in {:?}", open_started.elapsed());

@@ -48,5 +48,5 @@ mod writer;
 pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
 pub use error::{CORRUPTION_ADVICE, LogError};
 pub use log::RaftLog;
-pub use metastore_proto::{LogIndex, Term};
+pub use metastore_proto::{LogIndex, MemberId, Term};
 pub use types::{Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, Observer};

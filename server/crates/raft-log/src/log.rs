@@ -72,7 +72,7 @@ enum WriteTiming {
 /// # Examples
 /// ```no_run
 /// use metastore_raft_log::{LogEntry, LogIdentity, LogIndex, LogOptions, RaftLog, RealDisk, Term};
-/// let identity = LogIdentity { cluster_id: 1, member_id: 1 };
+/// let identity = LogIdentity { cluster_id: 1, member_id: metastore_proto::MemberId(1) };
 /// let log = RaftLog::open(std::sync::Arc::new(RealDisk), "wal".as_ref(), identity, LogOptions::default())?;
 /// let entry = LogEntry { index: LogIndex(0), term: Term(1), payload: "hello".into() };
 /// log.append(vec![entry], Box::new(|result| println!("synced: {result:?}")));

@@ -32,7 +32,7 @@ use std::sync::Arc;
 use crate::disk::DiskFile;
 use crate::error::LogError;
 use crate::record::{self, RECORD_HEADER_BYTES, RecordHeader, u32_at, u64_at};
-use crate::types::LogIdentity;
+use crate::types::{LogIdentity, MemberId};
 
 /// Version of the format of segments and records.
 pub const FORMAT_VERSION: u32 = 1;
@@ -115,7 +115,7 @@ impl SegmentHeader {
         bytes[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
         let numbers = [
             identity.cluster_id,
-            identity.member_id,
+            identity.member_id.0,
             sequence,
             first_index.unwrap_or(NO_INDEX),
             previous_end,
@@ -151,7 +151,10 @@ impl SegmentHeader {
             return Err(LogError::corrupt(path, 0, "the header is damaged"));
         }
         Ok(Self {
-            identity: LogIdentity { cluster_id: u64_at(bytes, 16), member_id: u64_at(bytes, 24) },
+            identity: LogIdentity {
+                cluster_id: u64_at(bytes, 16),
+                member_id: MemberId(u64_at(bytes, 24)),
+            },
             sequence: u64_at(bytes, 32),
             first_index: Some(u64_at(bytes, 40)).filter(|index| *index != NO_INDEX),
             previous_end: u64_at(bytes, 48),
@@ -176,7 +179,7 @@ impl SegmentHeader {
         let header = Self::decode(&bytes, path)?;
         let ids = [
             ("cluster", header.identity.cluster_id, identity.cluster_id),
-            ("member", header.identity.member_id, identity.member_id),
+            ("member", header.identity.member_id.0, identity.member_id.0),
         ];
         for (what, found, expected) in ids {
             if found != expected {
@@ -301,7 +304,7 @@ mod tests {
     fn a_header_round_trips() {
         for first_index in [None, Some(0), Some(77)] {
             let header = SegmentHeader {
-                identity: LogIdentity { cluster_id: 1, member_id: 2 },
+                identity: LogIdentity { cluster_id: 1, member_id: MemberId(2) },
                 sequence: 3,
                 first_index,
                 previous_end: 4,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-pub use metastore_proto::{LogIndex, Term};
+pub use metastore_proto::{LogIndex, MemberId, Term};
 
 /// One entry of the log. The payload is opaque to the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,7 +88,7 @@ pub struct LogIdentity {
     /// The cluster ID.
     pub cluster_id: u64,
     /// The member ID.
-    pub member_id: u64,
+    pub member_id: MemberId,
 }
 
 /// Metrics hooks for the writer. All methods default to no-ops.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{
-    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, Observer,
-    RaftLog, RealDisk, Term,
+    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId,
+    Observer, RaftLog, RealDisk, Term,
 };
 use rand::Rng;
 use support::{IDENTITY, Model, log_directory, submit_and_wait, with_seeds};
@@ -251,7 +251,7 @@ fn a_newer_format_is_rejected() {
 #[test]
 fn the_log_of_another_member_or_cluster_is_rejected() {
     let (disk, _) = disk_with_log(10);
-    let other_member = LogIdentity { member_id: 0xbad, ..IDENTITY };
+    let other_member = LogIdentity { member_id: MemberId(0xbad), ..IDENTITY };
     assert_eq!(
         error_message(open_as(&disk, other_member)),
         "raft log: /member/log/0000000000000001.log belongs to member a2, but this is member bad; check the data directory and the cluster settings"

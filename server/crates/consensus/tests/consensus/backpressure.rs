@@ -112,7 +112,7 @@ async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
             queue_bytes_max: QUEUE_BYTES_MAX,
             ..LogOptions::default()
         };
-        let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
+        let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
         let log_disk = Arc::new(disk.clone());
         let log =
             RaftLog::open(log_disk, &cluster.log_directory(member), identity, log_options).unwrap();

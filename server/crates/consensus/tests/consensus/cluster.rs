@@ -351,7 +351,7 @@ impl Cluster {
 
 pub fn open_log(directory: &Path, member: u64) -> RaftLog {
     let options = LogOptions { segment_bytes: 1024 * 1024, ..LogOptions::default() };
-    let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
+    let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
     RaftLog::open(Arc::new(RealDisk), directory, identity, options).unwrap()
 }
 

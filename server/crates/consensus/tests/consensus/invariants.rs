@@ -51,7 +51,7 @@ fn install(member: &Invariants, position: LogPosition) {
 /// index is 1. Returns the fatal error, if any.
 fn fatal_error_after(stored_commit: Option<u64>, act: fn(&Invariants)) -> Option<String> {
     let directory = tempfile::tempdir().unwrap();
-    let identity = LogIdentity { cluster_id: CLUSTER, member_id: 1 };
+    let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(1) };
     let options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
     let path = directory.path().join("log");
     let log = RaftLog::open_inline(Arc::new(RealDisk), &path, identity, options).unwrap();

@@ -223,7 +223,7 @@ impl SimulatedCluster {
         let address = PeerAddress::Tcp { host: "pipe".to_owned(), port, encrypted: false };
         network.set_address(member, address);
         let directory = self.directory.path().join(member.to_string());
-        let identity = LogIdentity { cluster_id: CLUSTER, member_id: member };
+        let identity = LogIdentity { cluster_id: CLUSTER, member_id: MemberId(member) };
         let log_options = LogOptions { segment_bytes: 64 * 1024, ..LogOptions::default() };
         let log =
             RaftLog::open_inline(Arc::new(RealDisk), &directory.join("log"), identity, log_options)

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_raft_log::{
-    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, RaftLog, Term,
+    Completion, LogEntry, LogError, LogIdentity, LogIndex, LogOptions, LogPosition, MemberId,
+    RaftLog, Term,
 };
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-pub const IDENTITY: LogIdentity = LogIdentity { cluster_id: 0xc1, member_id: 0xa2 };
+pub const IDENTITY: LogIdentity = LogIdentity { cluster_id: 0xc1, member_id: MemberId(0xa2) };
 
 pub fn log_directory() -> &'static Path {
     Path::new("/member/log")
