@@ -195,7 +195,7 @@ impl Member {
             && !self.replication.consensus.voters().contains(&self.replication.member_id)
     }
 
-    /// The applied index, as reported by Status.
+    /// The applied index, as reported by Status. Unlike a `LogIndex`, it counts from 1, and 0 means none.
     pub fn applied_index(&self) -> u64 {
         self.state_machine.applied_index()
     }
