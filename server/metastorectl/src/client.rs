@@ -286,7 +286,7 @@ impl Client {
     /// Runs a call with `--command-timeout`.
     ///
     /// # Errors
-    /// The call's status, or `context deadline exceeded`.
+    /// The call's status, or `context deadline exceeded`. Propagate it to `main`.
     pub async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,

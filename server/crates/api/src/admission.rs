@@ -433,7 +433,7 @@ where
 /// Counts a stream against the client's limit. Returns `None` if limits are disabled.
 ///
 /// # Errors
-/// `too many requests` if the client is at its limit.
+/// `too many requests` if the client is at its limit. Reject the request.
 pub fn reserve_stream(
     services: &Services,
     request: &Request<RequestBody>,

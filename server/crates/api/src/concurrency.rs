@@ -136,7 +136,7 @@ impl Watch {
     /// The next response with events, or `None` once the stream has ended.
     ///
     /// # Errors
-    /// The error that clientv3 would report if the watch fails or is cancelled.
+    /// The error that clientv3 would report if the watch fails or is cancelled. Return it to the client.
     pub async fn next(&mut self) -> Result<Option<WatchResponse>, Status> {
         while let Some(message) = self.responses.next_message().await {
             let response = WatchResponse::decode(message.map_err(to_clientv3_status)?)
@@ -160,7 +160,7 @@ impl Watch {
 /// Decodes a key-value pair.
 ///
 /// # Errors
-/// `Internal` if it is malformed, which the store's checksums rule out.
+/// `Internal` if it is malformed, which the store's checksums rule out. Return it to the client.
 pub fn decode(pair: &EncodedKeyValue) -> Result<KeyValue, Status> {
     pair.decode().map_err(|error| Status::internal(error.to_string()))
 }
@@ -234,7 +234,7 @@ pub fn delete(key: &Bytes) -> RequestOp {
 /// The first pair returned by the transaction's range operation at `position`.
 ///
 /// # Errors
-/// `Internal` if the key-value pair is malformed.
+/// `Internal` if the key-value pair is malformed. Return it to the client.
 pub fn first_pair_of_range_op(
     response: &TxnResponse,
     position: usize,

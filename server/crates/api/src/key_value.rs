@@ -43,7 +43,7 @@ pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or invalid sort option, `OutOfRange` for a compacted or future revision,
-/// `PermissionDenied`, or `Unavailable` if a linearizable read cannot reach a quorum.
+/// `PermissionDenied`, or `Unavailable` if a linearizable read cannot reach a quorum. Return the status to the client.
 pub async fn range(call: &Call, request: RangeRequest) -> Result<RangeResponse, Status> {
     validate::range(&request)?;
     let started = Instant::now();
@@ -215,7 +215,8 @@ async fn reserve_list_memory<'a>(
 ///
 /// # Errors
 /// `InvalidArgument` for an empty key or an oversized request, `NotFound` for an unknown lease, `ResourceExhausted`
-/// above the quota, `PermissionDenied`, or `Unavailable`, after which the write may still be applied.
+/// above the quota, `PermissionDenied`, or `Unavailable`, after which the write may still be applied. Return the status
+/// to the client.
 pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::put_cost(&request)).await?;
@@ -251,7 +252,7 @@ pub async fn delete_range(
 ///
 /// # Errors
 /// `InvalidArgument` for duplicate keys or too many operations, or any error of the operations it contains. After
-/// `Unavailable`, its writes may still be applied.
+/// `Unavailable`, its writes may still be applied. Return the status to the client.
 pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     let keyspace = call.keyspace();
     keyspace.check_quota(quota::txn_cost(&request)).await?;

@@ -25,7 +25,7 @@ pub use crate::transport::tcp::SharedTcpListener;
 /// Wraps a log and a state machine in openraft's adapters.
 ///
 /// # Errors
-/// An I/O error if the apply thread cannot be spawned.
+/// An I/O error if the apply thread cannot be spawned. Fail the test.
 pub fn adapters(
     log: Arc<dyn EntryLog>,
     state_machine: Arc<dyn StateMachine>,
@@ -44,7 +44,7 @@ pub fn adapters(
 /// Wraps a log and a state machine in invariant checks. Violations are reported to `handler`.
 ///
 /// # Errors
-/// An I/O error if the stored vote cannot be decoded.
+/// An I/O error if the stored vote cannot be decoded. Fail the test.
 pub fn invariants(
     log: Arc<dyn EntryLog>,
     state_machine: Arc<dyn StateMachine>,

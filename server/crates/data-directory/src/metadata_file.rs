@@ -44,7 +44,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
 /// `decode_legacy` decodes the older format, which has no checksum or copy. Must not run concurrently with a write.
 ///
 /// # Errors
-/// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable.
+/// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable. Do not treat it as missing.
 pub(crate) fn read<T: Serialize + DeserializeOwned>(
     path: &Path,
     decode_legacy: impl FnOnce(&[u8]) -> Option<T>,

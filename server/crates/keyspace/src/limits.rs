@@ -62,8 +62,8 @@ impl ClientLimits {
     /// Reserves `amount` of a resource.
     ///
     /// # Errors
-    /// `too many requests` if the client would exceed its limit. An oversized request is admitted if the client has
-    /// no other reservation of this resource.
+    /// `too many requests` if the client would exceed its limit. An oversized request is admitted if the client has no
+    /// other reservation of this resource. Return the error to the client.
     pub fn reserve(
         self: &Arc<Self>,
         client: &ClientKey,

@@ -77,7 +77,8 @@ fn decode_replicated<M: Message + Default>(bytes: Bytes) -> Result<M, CommandErr
 /// Decodes a command from the Raft log.
 ///
 /// # Errors
-/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a newer version.
+/// `Damaged` if the command is malformed, or `UnknownFields` or `UnknownKeyspace` if it needs a newer version. Never
+/// skip a committed command.
 pub(crate) fn decode_command(bytes: Bytes) -> Result<Command, CommandError> {
     let command: Command = decode_replicated(bytes)?;
     check_keyspace(command.keyspace)?;

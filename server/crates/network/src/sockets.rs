@@ -42,7 +42,8 @@ impl Address {
     /// The bind address for a URL.
     ///
     /// # Errors
-    /// `InvalidInput` if the host is not an IP address or `localhost`, or the resolver's error for an unknown zone.
+    /// `InvalidInput` if the host is not an IP address or `localhost`, or the resolver's error for an unknown zone. Fix
+    /// the URL.
     pub fn from_url(url: &ListenUrl) -> io::Result<Self> {
         if let Some(path) = url.socket_path() {
             return Ok(Self::Unix(PathBuf::from(path)));

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
-/// An invalid URL, with the same messages as etcd.
+/// An invalid URL, with the same messages as etcd. Report it as a usage error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum UrlError {

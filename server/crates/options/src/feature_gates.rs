@@ -5,7 +5,7 @@ use std::fmt;
 
 use metastore_proto::parse_boolean;
 
-/// An invalid `--feature-gates` value, with the same messages as etcd.
+/// An invalid `--feature-gates` value, with the same messages as etcd. Report it as a usage error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum GateError {

@@ -11,7 +11,7 @@ use metastore_proto::{
 
 use super::feature_gates::{FeatureGates, GateError};
 
-/// An invalid option value, with the same messages as etcd.
+/// An invalid option value, with the same messages as etcd. Report it as a usage error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum ValueError {

@@ -76,7 +76,7 @@ impl RevisionRecord {
     /// Decodes a record without copying the key-value pair.
     ///
     /// # Errors
-    /// [`RecordError`] if the record is corrupt.
+    /// [`RecordError`] if the record is corrupt. Do not retry or skip it: report the corruption.
     pub fn decode(encoded: Bytes) -> Result<Self, RecordError> {
         let mut rest = encoded;
         let error = RecordError { what: "revision record", bytes: rest.len() };
@@ -131,7 +131,7 @@ impl LatestRow {
     /// the metadata.
     ///
     /// # Errors
-    /// [`RecordError`] if the row is corrupt.
+    /// [`RecordError`] if the row is corrupt. Do not retry or skip it: report the corruption.
     pub fn decode_with(
         encoded: &[u8],
         copy: impl FnOnce(&[u8]) -> Option<Bytes>,
@@ -164,7 +164,7 @@ impl LatestRow {
     /// Decodes a row and copies its inline key-value pair.
     ///
     /// # Errors
-    /// [`RecordError`] if the row is corrupt.
+    /// [`RecordError`] if the row is corrupt. Do not retry or skip it: report the corruption.
     pub fn decode(encoded: &[u8]) -> Result<Self, RecordError> {
         Self::decode_with(encoded, |bytes| Some(Bytes::copy_from_slice(bytes)))
     }
@@ -172,7 +172,7 @@ impl LatestRow {
     /// Decodes a row without its key-value pair.
     ///
     /// # Errors
-    /// [`RecordError`] if the row is corrupt.
+    /// [`RecordError`] if the row is corrupt. Do not retry or skip it: report the corruption.
     pub fn decode_metadata(encoded: &[u8]) -> Result<Self, RecordError> {
         Self::decode_with(encoded, |_| None)
     }

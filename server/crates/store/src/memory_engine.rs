@@ -49,7 +49,8 @@ impl MemoryEngine {
     /// Loads the checkpoint that [`Engine::checkpoint`] wrote to `directory`.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read.
+    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read. Do not use
+    /// the checkpoint.
     pub fn open_checkpoint(directory: &Path) -> Result<Self, EngineError> {
         let rows = snapshot_file::read(directory, |_, _| {})?;
         let bytes = rows.bytes();
@@ -61,7 +62,8 @@ impl MemoryEngine {
     /// the size of each read.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read.
+    /// [`EngineError::Corrupt`] if the file is missing or corrupt, [`EngineError::Io`] if it cannot be read. Do not use
+    /// the checkpoint.
     pub fn verify_checkpoint(
         directory: &Path,
         table: Table,

@@ -50,7 +50,8 @@ pub fn range(request: &RangeRequest) -> Result<(), EtcdError> {
 /// Checks a RangeStream.
 ///
 /// # Errors
-/// `Invalid` if [`range`] rejects the request, `Unimplemented` for a custom sort order or a revision filter.
+/// `Invalid` if [`range`] rejects the request, `Unimplemented` for a custom sort order or a revision filter. Reject the
+/// request.
 pub fn range_stream(request: &RangeRequest) -> Result<(), RangeStreamError> {
     range(request).map_err(RangeStreamError::Invalid)?;
     if !is_default_order(request) {

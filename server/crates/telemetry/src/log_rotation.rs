@@ -17,7 +17,7 @@ use serde::Deserialize;
 
 use super::timestamp::timestamp;
 
-/// An invalid `--log-rotation-config-json`.
+/// An invalid `--log-rotation-config-json`. Report it as a usage error.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]
 pub enum RotationError {

@@ -26,7 +26,7 @@ pub enum TokenProvider {
     None,
 }
 
-/// An invalid `--auth-token`: etcd's message, plus details.
+/// An invalid `--auth-token`: etcd's message, plus details. Report it as a usage error.
 #[derive(Debug)]
 pub struct TokenOptionsError {
     text: &'static str,

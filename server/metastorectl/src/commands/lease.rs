@@ -135,7 +135,7 @@ async fn keep_alive(context: Context) -> Result<(), Failure> {
 /// full TTL, initially measured from `since`.
 ///
 /// # Errors
-/// The first error of `on_renewal`, which is called with each response.
+/// The first error of `on_renewal`, which is called with each response. Propagate it to `main`.
 pub(super) async fn renew_until_expired(
     client: &Client,
     id: i64,

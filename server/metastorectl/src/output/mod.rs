@@ -67,7 +67,7 @@ impl Printer {
     /// Creates the printer for a format name.
     ///
     /// # Errors
-    /// `BadFeature` if there is no such format.
+    /// `BadFeature` if there is no such format. Propagate it to `main`.
     pub fn new(format: &str, hex: bool) -> Result<Self, Failure> {
         let format = match format {
             "simple" => Format::Simple,

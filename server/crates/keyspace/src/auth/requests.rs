@@ -130,7 +130,7 @@ impl Keyspace {
     /// Identifies a client and runs `check` against the current auth state. A no-op if authentication is disabled.
     ///
     /// # Errors
-    /// `invalid auth token`, or the error that `check` returns.
+    /// `invalid auth token`, or the error that `check` returns. Return it to the client.
     pub async fn authorize(
         &self,
         credentials: &Credentials,
@@ -224,7 +224,8 @@ impl Keyspace {
     /// Adds a user. The password is hashed first, so it never reaches the Raft log.
     ///
     /// # Errors
-    /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error.
+    /// `user name is empty`, `user name already exists`, `permission denied`, or a proposal error. Return it to the
+    /// client.
     pub async fn add_user(
         &self,
         name: String,
@@ -243,7 +244,7 @@ impl Keyspace {
     /// Changes a user's password. If `password` is empty, `hashed_password` is used as a base64-encoded hash.
     ///
     /// # Errors
-    /// `user name not found`, `permission denied`, invalid base64, or a proposal error.
+    /// `user name not found`, `permission denied`, invalid base64, or a proposal error. Return it to the client.
     pub async fn change_password(
         &self,
         name: String,

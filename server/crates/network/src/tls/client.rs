@@ -83,6 +83,7 @@ impl ClientTls {
     ///
     /// # Errors
     /// An I/O error, worded as in etcd, if either side rejects the other's certificate or the connection fails.
+    /// Reconnect with backoff.
     pub fn connect<'a>(
         &'a self,
         stream: BoxedStream,
