@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{self, server_under_test};
-use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
 use super::self_healing::files;
 use super::with_test_timeout;
