@@ -37,7 +37,7 @@ struct Line {
     keys: usize,
     what: String,
     by: String,
-    /// Whether all deleted keys exist again.
+    /// Whether all deleted keys were recreated later. They may have been deleted again since.
     is_recreated: bool,
 }
 
@@ -140,7 +140,7 @@ fn print_table(lines: &[Line]) {
             .zip(line.seconds)
             .map(|(time, seconds)| format!("{tilde}{time} ({seconds} s)"));
         let what =
-            format!("{}{}", line.what, if line.is_recreated { " (all exist again)" } else { "" });
+            format!("{}{}", line.what, if line.is_recreated { " (later recreated)" } else { "" });
         [line.id.to_string(), when.unwrap_or("-".into()), what, line.by.clone()]
     };
     let rows: Vec<_> = [["ID", "WHEN", "WHAT", "BY"].map(str::to_owned)]
