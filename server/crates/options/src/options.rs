@@ -198,6 +198,10 @@ pub fn find(name: &str) -> Option<&'static OptionSpec> {
     })
 }
 
+pub(super) fn option_default(name: &str) -> &'static str {
+    find(name).expect("the option is in OPTIONS").default
+}
+
 /// Flags of etcd 3.5 and 3.6 that became feature gates, and the gate of each.
 ///
 /// etcd 3.7 rejects them, but older manifests still have them, so MetaStore accepts them.

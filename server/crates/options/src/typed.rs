@@ -11,10 +11,9 @@ use metastore_telemetry::traces::TraceOptions;
 
 use super::discovery::DiscoverySettings;
 use super::mirror::MirrorSettings;
-use super::options::{OPTIONS, Options, find, is_legacy};
+use super::options::{OPTIONS, Options, find, is_legacy, option_default};
 use super::settings::Settings;
 use super::tls;
-use super::validate::option_default;
 use super::value::{Kind, Value};
 
 /// A member's configuration: the fields of [`Options`], plus settings derived from several of them.

@@ -9,7 +9,7 @@ use metastore_proto::{COMMAND_BYTES_MAX, parse_duration};
 use metastore_telemetry::log::{Format, Level, LogOptions, LogOutput};
 use metastore_telemetry::log_rotation::RotationOptions;
 
-use super::options::{Options, Status, find};
+use super::options::{Options, Status, option_default};
 use super::settings::Settings;
 use super::typed::{AutoCompaction, Config};
 use super::{ConfigError, Notice};
@@ -186,10 +186,6 @@ fn resolve_initial_cluster(options: &mut Options, uses_default_host: bool) {
     let urls = options.initial_advertise_peer_urls.iter();
     let members: Vec<_> = urls.map(|url| format!("{name}={url}")).collect();
     options.initial_cluster_text = members.join(",");
-}
-
-pub(super) fn option_default(name: &str) -> &'static str {
-    find(name).expect("the option is in OPTIONS").default
 }
 
 /// The address of the interface that holds the default route.
