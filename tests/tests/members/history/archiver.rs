@@ -66,17 +66,25 @@ impl ArchiveFixture {
     }
 }
 
-/// Writes a key in a loop until aborted. The returned atomic holds the last acknowledged revision.
-fn spawn_writer(client: Client) -> (tokio::task::JoinHandle<()>, Arc<AtomicI64>) {
+/// Writes a key in a loop in the background. Returns a future that stops the writer and waits for its last write, and
+/// the last acknowledged revision.
+fn spawn_writer(client: Client) -> (impl Future<Output = ()>, Arc<AtomicI64>) {
+    let (running, stop) = tokio::sync::oneshot::channel::<()>();
     let acked_revision = Arc::new(AtomicI64::new(0));
     let writer_acked_revision = acked_revision.clone();
     let task = tokio::spawn(async move {
-        while let Ok(revision) = client.put("load", "x").await {
+        while !running.is_closed()
+            && let Ok(revision) = client.put("load", "x").await
+        {
             writer_acked_revision.store(revision, Ordering::Relaxed);
             sleep(Duration::from_millis(5)).await;
         }
     });
-    (task, acked_revision)
+    let stop_writer = async move {
+        drop(stop);
+        task.await.unwrap();
+    };
+    (stop_writer, acked_revision)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -171,7 +179,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
         let mut archivers =
             vec![setup.start_archiver("0", &flags), setup.start_archiver("1", &flags)];
         setup.wait_for_archive(1).await;
-        let (writer, _) = spawn_writer(setup.client.clone());
+        let (stop_writer, _) = spawn_writer(setup.client.clone());
         for _ in 0..10 * metastore_tests::iteration_multiplier() {
             let pause = Duration::from_millis(random.random_range(100..1000));
             let archiver_index = random.random_range(0..2);
@@ -199,7 +207,7 @@ async fn random_failures_of_two_archivers_and_the_bucket_leave_no_gap() {
             }
             sleep(pause).await;
         }
-        writer.abort();
+        stop_writer.await;
         setup.put("last", "").await;
         setup.assert_all_archived().await;
         wait_until("small files are merged", || !setup.files("000001/hours").is_empty()).await;
@@ -295,13 +303,13 @@ async fn the_active_role_does_not_flap_between_two_archivers() {
         let setup = ArchiveFixture::new().await;
         let archivers =
             [setup.start_synced_archiver(&[]).await, setup.start_archiver("second", &[])];
-        let (writer, _) = spawn_writer(setup.client.clone());
+        let (stop_writer, _) = spawn_writer(setup.client.clone());
         eventually("the archivers have written many files", TIMEOUT, || async {
             let files = setup.files("000001/changes").len();
             ensure(files >= FILES, files)
         })
         .await;
-        writer.abort();
+        stop_writer.await;
         // On a busy machine the active archiver can upload late, so tolerate a few takeovers by the standby archiver.
         let activations = |archiver: &Archiver| archiver.log().matches("is now active").count();
         assert!(archivers.iter().map(activations).sum::<usize>() < FILES / 3);
@@ -347,7 +355,7 @@ async fn a_full_spool_loses_no_changes() {
         let mut setup = ArchiveFixture::new().await;
         let archiver = setup.start_synced_archiver(&["--spool-bytes=1"]).await;
         setup.disconnect_bucket();
-        let (writer, _) = spawn_writer(setup.client.clone());
+        let (stop_writer, _) = spawn_writer(setup.client.clone());
         eventually("the spool is full", TIMEOUT, || async {
             let error = archiver.status()["error"].to_string();
             ensure(error.contains("write to the bucket") && error.contains("--spool-bytes"), error)
@@ -358,7 +366,7 @@ async fn a_full_spool_loses_no_changes() {
             2,
             "one spooled file and the lock file"
         );
-        writer.abort();
+        stop_writer.await;
         setup.put("last", "").await;
         setup.reconnect_bucket();
         setup.assert_all_archived().await;
@@ -553,7 +561,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
         setup.advance_and_compact().await;
         let flags = ["--retention=2s", "--merge-interval=100ms", "--shorten-retention"];
         let archiver = setup.start_synced_archiver(&flags).await;
-        let (writer, _) = spawn_writer(setup.client.clone());
+        let (stop_writer, _) = spawn_writer(setup.client.clone());
         let first_merged_file = eventually("files are merged", TIMEOUT, || async {
             setup.files("000002/hours").first().cloned().ok_or(String::new())
         })
@@ -562,7 +570,7 @@ async fn expired_files_are_deleted_and_the_rest_stays_restorable() {
             !first_merged_file.exists() && setup.files("000001/snapshots").is_empty()
         })
         .await;
-        writer.abort();
+        stop_writer.await;
         let newest_revision = setup.put_and_archive("last", "").await;
         archiver.wait_for_log("deleted an expired file file=\"000001/snapshots/").await;
         archiver.stop();
@@ -591,7 +599,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         setup.put_and_archive("a", "").await;
         cluster.members[0].kill();
         retry("there is a leader", TIMEOUT, || setup.client.put("a", "")).await;
-        let (writer, acked_revision) = spawn_writer(setup.client.clone());
+        let (stop_writer, acked_revision) = spawn_writer(setup.client.clone());
         let archived_revision =
             eventually("the archiver fails over to another member", TIMEOUT, || async {
                 setup.status()?["revision"]
@@ -603,7 +611,7 @@ async fn the_archive_survives_the_loss_of_one_and_of_all_members() {
         cluster.members[1].kill();
         setup.member.signal(Signal::KILL);
         drop(archiver);
-        writer.await.unwrap();
+        stop_writer.await;
 
         setup.run(&["export", &setup.source_flag(), &setup.path("export.db")]);
         let (pair, revision) =
