@@ -310,7 +310,9 @@ impl Applier {
     /// [`EngineError`] if the engine fails. The member must stop.
     pub fn lease_keys(&self, LeaseId(id): LeaseId) -> Result<Vec<Bytes>, EngineError> {
         let rows = self.overlay.scan_rows(Table::LeaseKeys, &id.to_be_bytes())?;
-        rows.iter().map(|(key, _)| Ok(lease_rows::attached_key(key)?)).collect()
+        rows.iter()
+            .map(|(key, _)| Ok(Bytes::copy_from_slice(lease_rows::attached_key(key)?)))
+            .collect()
     }
 
     /// Spilled deletions are [omitted](RevisionEvents::omitted) from the events in memory. Loads those events for

@@ -59,9 +59,9 @@ pub(crate) fn attachment_row_key(id: i64, key: &[u8]) -> Bytes {
 }
 
 /// Extracts the attached key from a `lease_keys` row key.
-pub(crate) fn attached_key(row_key: &[u8]) -> Result<Bytes, RecordError> {
+pub(crate) fn attached_key(row_key: &[u8]) -> Result<&[u8], RecordError> {
     match row_key.get(8..) {
-        Some(key) if !key.is_empty() => Ok(Bytes::copy_from_slice(key)),
+        Some(key) if !key.is_empty() => Ok(key),
         _ => Err(RecordError { what: "lease key row", bytes: row_key.len() }),
     }
 }

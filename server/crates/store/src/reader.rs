@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::request_op::Request;
@@ -441,12 +441,17 @@ impl Reader {
     ) -> Result<Option<Vec<Bytes>>, EngineError> {
         let prefix = id.to_be_bytes();
         let (mut keys, mut bytes) = (Vec::new(), 0);
+        // The keys share buffers, to save an allocation per key.
+        let mut buffer = BytesMut::with_capacity(TRY_LEASE_KEYS_BYTES_MAX);
         self.shared.engine.scan_rows(Table::LeaseKeys, &prefix, &mut |row_key, _| {
             bytes += row_key.len();
             if bytes > bytes_max {
                 return ControlFlow::Break(());
             }
-            keys.push(lease_rows::attached_key(row_key));
+            keys.push(lease_rows::attached_key(row_key).map(|key| {
+                buffer.extend_from_slice(key);
+                buffer.split().freeze()
+            }));
             ControlFlow::Continue(())
         })?;
         let keys = keys.into_iter().collect::<Result<Vec<_>, _>>()?;
