@@ -21,8 +21,8 @@
 #     The linker drops those functions, so their callees are not needed. If an update of the rocksdb crate
 #     causes an "undefined reference", remove the missing file from the list.
 #
-# The source files and compiler flags come from the librocksdb-sys version in Cargo.lock, plus
-# SSE4.2 and PCLMUL on x86_64, without which the checksum of every block is computed in software.
+# The source files and compiler flags come from the librocksdb-sys version in Cargo.lock.
+# No flag selects a CPU: the binaries must start on every machine of their architecture.
 #
 # ROCKSDB_BUILD_JOBS limits how many units are compiled at once (default: one per core, limited to
 # one per 3 GiB of free memory).
@@ -119,10 +119,6 @@ flags=(-std=c++20 -fPIC -ffunction-sections -fdata-sections -w -include cstdint 
     -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
     -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
     -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
-case $architecture in
-x86_64) flags+=(-msse4.2 -mpclmul) ;;
-aarch64) flags+=(-march=armv8-a+crc+crypto) ;;
-esac
 binutils_prefix=""
 if [ "$architecture" != "$(uname -m)" ]; then
     flags+=("--target=$architecture-linux-gnu")
