@@ -42,7 +42,7 @@ test: ## run the tests that need no external tools; SEED=N overrides the random 
 # The object store and upgrade tests are only compiled: `make e2e-object-stores` and `make e2e-upgrade` run them.
 .PHONY: test-all
 test-all: test ## also run the tests that need etcd, clients in other languages, a browser or Helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test members --test charts -- --ignored --skip upgrade::; $(TEST) --test object_stores
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test integration --test charts -- --ignored --skip upgrade::; $(TEST) --test object_stores
 
 .PHONY: check
 check: ## check formatting, Rust and shell lints, licences and dependencies; changes nothing
@@ -58,7 +58,7 @@ docs: ## build the documentation as a site with search, into target/book
 
 .PHONY: format-fixtures
 format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a deliberate format change
-	@$(ENVIRONMENT); METASTORE_UPDATE_FIXTURES=1 cargo test --workspace --test members -- --ignored formats::write
+	@$(ENVIRONMENT); METASTORE_UPDATE_FIXTURES=1 cargo test --workspace --test integration -- --ignored formats::write
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
@@ -66,11 +66,11 @@ soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
 
 .PHONY: simulate
 simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds faster
-	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test cluster_simulation -- --ignored --nocapture
+	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test simulation -- --ignored --nocapture
 
 .PHONY: planted-bugs
 planted-bugs: ## plant bugs one at a time, and count the seeds until the simulation finds each: BUGS="forget-the-vote"
-	@$(ENVIRONMENT); tests/planted-bugs/run.sh
+	@$(ENVIRONMENT); tests/simulation/planted-bugs/run.sh
 
 .PHONY: fuzz
 fuzz: ## run coverage-guided fuzzing, ten minutes for each of seven targets: TARGETS="options log"
@@ -94,7 +94,7 @@ bench-cacher: ## compare the latency of gets, lists and conflicting updates thro
 
 .PHONY: bench-degraded
 bench-degraded: ## compare etcd and MetaStore with high latency, slow links and slow disks; takes five minutes
-	@tests/bench-degraded.sh
+	@tests/bench/degraded.sh
 
 .PHONY: operator
 operator: ## run the operator on this machine, against the current kubeconfig
@@ -102,44 +102,44 @@ operator: ## run the operator on this machine, against the current kubeconfig
 
 .PHONY: kubernetes-tools
 kubernetes-tools: ## build kube-apiserver and its controllers once, for the operator tests
-	@tests/kubernetes/install.sh
+	@tests/tools/install-kubernetes.sh
 
 .PHONY: e2e-control-plane
 e2e-control-plane: kubernetes-tools ## run a Kubernetes control plane on one and on three members, while killing members
-	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/kubernetes/control-plane.sh 1; tests/kubernetes/control-plane.sh 3
+	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/e2e/control-plane/run.sh 1; tests/e2e/control-plane/run.sh 3
 
 .PHONY: e2e-live-migration
 e2e-live-migration: kubernetes-tools ## migrate a running Kubernetes control plane from etcd to MetaStore
-	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/kubernetes/control-plane.sh live-migration
+	@$(ENVIRONMENT); cargo build --workspace --bins --tests; tests/e2e/control-plane/run.sh live-migration
 
 .PHONY: e2e-undo
 e2e-undo: kubernetes-tools ## find and undo incidents under a Kubernetes control plane; also with an S3 archive, and with etcd
-	@$(ENVIRONMENT); $(BUILD_TESTS); tests/history.sh
+	@$(ENVIRONMENT); $(BUILD_TESTS); tests/e2e/undo/run.sh
 
 .PHONY: e2e-upgrade
 e2e-upgrade: ## test a rolling upgrade and downgrade under load, from a git revision or a binary: OLD=HEAD
-	@tests/upgrade.sh $(or $(OLD),HEAD)
+	@tests/e2e/upgrade/run.sh $(or $(OLD),HEAD)
 
 .PHONY: e2e-arm64
 e2e-arm64: ## cross-compile for arm64, and test it under QEMU with data and members from x86-64
-	@$(ENVIRONMENT); $(BUILD_TESTS); tests/arm64.sh
+	@$(ENVIRONMENT); $(BUILD_TESTS); tests/e2e/arm64/run.sh
 
 .PHONY: e2e-packages
 e2e-packages: ## test the artifacts of `make dist` with systemd and kubeadm, using the user guide's commands; needs root
-	@tests/packages.sh
+	@tests/e2e/packages/run.sh
 
 .PHONY: e2e-endurance
 e2e-endurance: ## run three members from `make dist` under load and random faults; needs root; DURATION=90m SEED=N SERVER=binary
-	@tests/endurance/run.sh
+	@tests/e2e/endurance/run.sh
 
 .PHONY: e2e-object-stores
 e2e-object-stores: ## test backups against S3 and Azure emulators
-	@tests/kubernetes/install-stores.sh >/dev/null; $(ENVIRONMENT); $(BUILD_TESTS); cargo test --workspace --test object_stores -- --ignored
+	@tests/tools/install-stores.sh >/dev/null; $(ENVIRONMENT); $(BUILD_TESTS); cargo test --workspace --test object_stores -- --ignored
 
 .PHONY: e2e-nodes
 e2e-nodes: kubernetes-tools ## test the operator on a real Kubernetes, with nodes that run containers; needs root; PROFILE=release tests release builds
-	@$(ENVIRONMENT) $(PROFILE); $(if $(filter release,$(PROFILE)),cargo build --release --workspace --bins; export BIN_DIR=$${CARGO_TARGET_DIR:-target}/release,$(BUILD_TESTS)); tests/kubernetes/nodes.sh
+	@$(ENVIRONMENT) $(PROFILE); $(if $(filter release,$(PROFILE)),cargo build --release --workspace --bins; export BIN_DIR=$${CARGO_TARGET_DIR:-target}/release,$(BUILD_TESTS)); tests/e2e/operator/run.sh
 
 .PHONY: e2e-kind
 e2e-kind: images ## test the operator on kind: a cluster loses its leader and keeps its data; needs Docker
-	@tests/kubernetes/kind.sh
+	@tests/e2e/kind/run.sh

@@ -10,7 +10,7 @@ updates:
       # Cargo.toml explains why it stays at 1.1.
       - dependency-name: idna_adapter
   - package-ecosystem: gomod
-    directories: [/examples/go, /tests/go, /tests/conformance, /tests/conformance/apiserver, /tests/conformance/apiserver/server, /tests/bench/cacher, /tests/bench/clientv3]
+    directories: [/examples/go, /tests/integration/go, /tests/conformance, /tests/conformance/apiserver, /tests/conformance/apiserver/server, /tests/bench/cacher, /tests/bench/clientv3]
     schedule: {interval: weekly}
     groups:
       go: {patterns: ["*"]}
@@ -23,15 +23,15 @@ updates:
     directory: /
     schedule: {interval: weekly}
   - package-ecosystem: maven
-    directory: /tests/clients/java
+    directory: /tests/integration/clients/java
     schedule: {interval: weekly}
     groups:
       java: {patterns: ["*"]}
   - package-ecosystem: npm
-    directory: /tests/clients/node
+    directory: /tests/integration/clients/node
     schedule: {interval: weekly}
   - package-ecosystem: pip
-    directory: /tests/clients/python
+    directory: /tests/integration/clients/python
     schedule: {interval: weekly}
     groups:
       python: {patterns: ["*"]}

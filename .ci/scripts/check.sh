@@ -6,7 +6,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 cargo fmt --all --check
 "$(.ci/scripts/tool.sh prettier)" --log-level warn --check server/crates/gateway/ui/*.js
 # These patches insert deliberate bugs that the tests must catch. Check that they still apply.
-git apply --check tests/planted-bugs/*.patch
+git apply --check tests/simulation/planted-bugs/*.patch
 cargo clippy --workspace --all-targets -- -D warnings
 # Also lint the manually run tests, and the feature set of `make run`.
 cargo clippy --workspace --test object_stores -- -D warnings

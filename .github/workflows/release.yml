@@ -85,8 +85,8 @@ jobs:
         if: runner.arch == 'X64'
         run: |
           export REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
-          tests/kubernetes/kind.sh charts
-          tests/kubernetes/kind.sh manifest
+          tests/e2e/kind/run.sh charts
+          tests/e2e/kind/run.sh manifest
       - name: Run the conformance suites
         run: |
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

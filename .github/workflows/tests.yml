@@ -74,6 +74,6 @@ jobs:
         run: |
           ./metastorectl version
           ./kubectl-metastore --version
-          tar -xzf ../../tests/tests/members/formats/fixtures.tar.gz age.key history
+          tar -xzf ../../tests/integration/formats/fixtures.tar.gz age.key history
           ./metastore-history status --verify --from=history --age-key-file=age.key
           ./metastore-history export --from=history --age-key-file=age.key exported.db

@@ -1,6 +1,6 @@
 //! Tests the Helm charts without Kubernetes: `helm lint`, the effect of each value, and unknown values.
 //!
-//! `make test-all` installs helm with `tests/kubernetes/install.sh --helm`. `make e2e-nodes` checks that the
+//! `make test-all` installs helm with `tests/tools/install-kubernetes.sh --helm`. `make e2e-nodes` checks that the
 //! rendered manifests work on a real cluster.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
@@ -175,12 +175,12 @@ struct Helm(PathBuf);
 impl Helm {
     /// Returns `None` if helm is not installed.
     fn find() -> Option<Self> {
-        let output = Command::new(root().join("tests/kubernetes/install.sh"))
+        let output = Command::new(root().join("tests/tools/install-kubernetes.sh"))
             .arg("--check-helm")
             .output()
             .ok()?;
         if !output.status.success() {
-            eprintln!("skipped: install helm with `tests/kubernetes/install.sh --helm`");
+            eprintln!("skipped: install helm with `tests/tools/install-kubernetes.sh --helm`");
             return None;
         }
         let dir = String::from_utf8(output.stdout).ok()?;

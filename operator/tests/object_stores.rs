@@ -1,6 +1,6 @@
 //! Runs the backup Jobs' commands against local object store servers.
 //!
-//! Run with `make e2e-object-stores`. `tests/kubernetes/install-stores.sh` installs the servers: versitygw for S3,
+//! Run with `make e2e-object-stores`. `tests/tools/install-stores.sh` installs the servers: versitygw for S3,
 //! which verifies signatures as AWS does, and Azurite for Azure. Google Cloud Storage is not covered, because
 //! fake-gcs-server does not implement the upload API that we use.
 
@@ -74,7 +74,7 @@ impl Server {
 
 fn install_dir() -> PathBuf {
     let script =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/kubernetes/install-stores.sh");
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tools/install-stores.sh");
     let output = Command::new("bash").arg(script).output().unwrap();
     assert!(output.status.success(), "install-stores.sh failed: run it by hand");
     let text = String::from_utf8(output.stdout).unwrap();

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs etcd client libraries from their public registries into the cache directory: Patroni, three for Python,
 # and one each for Node, Java and Rust. Prints the directory on the last line. That directory contains `rust-example`
-# (examples/rust), and wrappers that run a program from tests/clients with its libraries: `run-python smoke_aetcd.py
+# (examples/rust), and wrappers that run a program from tests/integration/clients with its libraries: `run-python smoke_aetcd.py
 # host:port`, `run-node smoke.js host:port` and `run-java Smoke host:port`.
 #
 # A missing language runtime is installed from Debian packages, with a notice.
@@ -10,7 +10,7 @@ set -euo pipefail
 PROTOC_PACKAGE_VERSION=1.85.1
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)
-checksum=$(cd "$here" && find clients tools/install-clients.sh ../examples/rust -name target -prune -o -type f -print0 \
+checksum=$(cd "$here" && find integration/clients tools/install-clients.sh ../examples/rust -name target -prune -o -type f -print0 \
   | sort -z | xargs -0 cat | cksum)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/clients
 install_dir=$cache/${checksum// /-}
@@ -26,7 +26,7 @@ if [[ -f $install_dir/.installed ]]; then
 fi
 rm -rf "$install_dir"
 mkdir -p "$install_dir"
-cp -r "$here/clients/." "$install_dir/"
+cp -r "$here/integration/clients/." "$install_dir/"
 
 say "Python"
 command -v python3 >/dev/null || apt_install python3 python3-venv

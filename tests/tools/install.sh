@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the tools for the black-box tests into the cache directory: etcd, etcdctl, etcdutl and `benchmark` from their
-# public Go modules, our clientv3-check (tests/go), and the Go example (examples/go). Prints their directory on the
+# public Go modules, our clientv3-check (tests/integration/go), and the Go example (examples/go). Prints their directory on the
 # last line. Checkouts with different Go sources get separate directories, but share the etcd binaries.
 #
 # Safe to run concurrently: it holds a lock while building, and a warm run only compares a checksum.
@@ -16,7 +16,7 @@ BENCHMARK_VERSION=3.6.8
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$ETCD_VERSION
 bin=$cache/bin
-checker_sources=$here/../go
+checker_sources=$here/../integration/go
 example_sources=$here/../../examples/go
 
 # The installation depends only on this script and on our Go sources.

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs real etcd 3.4, 3.5 and 3.6 to create the data directories that tests/tests/members/snapshot/older_etcd.rs
-# imports, and packs them into tests/tests/members/snapshot/older-etcd/.
+# Runs real etcd 3.4, 3.5 and 3.6 to create the data directories that tests/integration/snapshot/older_etcd.rs
+# imports, and packs them into tests/integration/snapshot/older-etcd/.
 #
 # The archives are checked in, because building the binaries takes minutes. Run this script by hand when a fixture is
 # missing: `tests/tools/make-etcd-directories.sh [FIXTURE]...`
@@ -15,7 +15,7 @@ declare -A VERSIONS=([3.4]=3.4.13 [3.5]=3.5.15 [3.6]=3.6.5)
 MODULE_3_4=v0.5.0-alpha.5.0.20200910180754-dd1b699fc489
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-output_dir=$here/../tests/members/snapshot/older-etcd
+output_dir=$here/../integration/snapshot/older-etcd
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/older-etcd
 etcdctl=$("$here/install.sh" | tail -1)/etcdctl
 work=$(mktemp -d)

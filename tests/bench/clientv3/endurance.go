@@ -29,7 +29,7 @@ const (
 	shortTimeout, longTimeout = 5 * time.Second, 2 * time.Minute
 )
 
-// endurance runs a mixed load with random faults. tests/endurance/run.sh describes its output files.
+// endurance runs a mixed load with random faults. tests/e2e/endurance/run.sh describes its output files.
 type endurance struct {
 	*cluster
 	// memberClients has a client for each member that connects only to that member.

@@ -1,5 +1,5 @@
 // clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh builds and runs it.
-// It also drives the endurance test, for tests/endurance/run.sh.
+// It also drives the endurance test, for tests/e2e/endurance/run.sh.
 package main
 
 import (
@@ -29,7 +29,7 @@ var (
 	duration    = flag.Duration("duration", 30*time.Minute, "with -nodes: length of the run, divided into six compaction intervals")
 	samplesDir  = flag.String("samples", "", "with -nodes: directory for a CSV file of samples for each server")
 
-	enduranceSeed = flag.Int64("endurance-seed", -1, "run the endurance test for -duration with this seed; use tests/endurance/run.sh")
+	enduranceSeed = flag.Int64("endurance-seed", -1, "run the endurance test for -duration with this seed; use tests/e2e/endurance/run.sh")
 )
 
 // server is an implementation under test: etcd or MetaStore.

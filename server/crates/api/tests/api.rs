@@ -1,4 +1,4 @@
-//! Unit tests of the API. End-to-end tests with real servers are in tests/tests.
+//! Unit tests of the API. End-to-end tests with real servers are in tests/integration.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 

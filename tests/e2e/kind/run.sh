@@ -1,0 +1,84 @@
+#!/usr/bin/env bash
+# `make e2e-kind`: installs the operator on kind as docs/operator-guide.md describes, writes to a cluster, kills its
+# leader and reads the data back. Needs Docker and the output of `make images`. On failure, saves logs to target/kind.
+#
+#   kind.sh charts|manifest    tests the artifacts of `make dist` instead; set REGISTRY as for `make dist`
+set -euo pipefail
+
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+target=$(realpath "${CARGO_TARGET_DIR:-target}")
+version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
+kind=$(.ci/scripts/tool.sh kind)
+tools=$(tests/tools/install-kubernetes.sh --helm | tail -n 1)
+work=$(mktemp -d)
+# kubectl finds its plugin in the unpacked tarball, or else in target/debug.
+export PATH=$tools:$work/bin:$target/debug:$PATH KUBECONFIG=$work/kubeconfig KIND_CLUSTER_NAME=metastore-$$
+
+finish() {
+    local status=$?
+    if [ "$status" != 0 ]; then
+        kubectl get metastoreclusters,pods,events --all-namespaces --request-timeout=30s || true
+        "$kind" export logs "$target/kind" || true
+    fi
+    "$kind" delete cluster
+    rm -rf "$work"
+}
+trap finish EXIT
+
+eventually() {
+    local deadline=$((SECONDS + 300))
+    until "$@"; do
+        [ "$SECONDS" -lt "$deadline" ] || { echo "kind: timed out: $*" >&2; return 1; }
+        sleep 2
+    done
+}
+ctl() { timeout 60 kubectl metastore shell example -- metastorectl "$@"; }
+has_value() { [ "$(ctl get --print-value-only "$1")" = "$2" ]; }
+is_pod_recreated_and_ready() { kubectl get pod "$1" -o jsonpath='{.metadata.uid} {.status.containerStatuses[0].ready}' | grep -v "$2" | grep -q true; }
+
+load_release() {
+    local image
+    tar --extract --file "$target"/dist/*-linux-*.tar.gz --strip-components 1 --directory "$work"
+    docker load --input "$target"/dist/*-images.tar
+    for image in metastore{,-operator}:"$version"; do
+        docker tag "$image" "${REGISTRY:+$REGISTRY/}$image"
+        "$kind" load docker-image "${REGISTRY:+$REGISTRY/}$image"
+    done
+}
+# install_charts CRDS OPERATOR
+install_charts() {
+    helm install metastore-operator-crds "$1"
+    helm install metastore-operator "$2" --namespace metastore-system --create-namespace
+}
+
+"$kind" create cluster --wait 5m
+case ${1:-} in
+"")
+    "$kind" load image-archive "$target/images.tar"
+    install_charts charts/metastore-operator{-crds,}
+    ;;
+charts)
+    load_release
+    install_charts "$target"/dist/metastore-operator{-crds,}-"$version.tgz"
+    ;;
+manifest)
+    load_release
+    kubectl apply --server-side -f "$target/dist/metastore-operator-$version.yaml"
+    ;;
+*) echo "usage: kind.sh [charts|manifest]" >&2; exit 1 ;;
+esac
+kubectl rollout status deployment/metastore-operator --namespace metastore-system --timeout=5m
+kubectl apply -f examples/kubernetes/cluster.yaml
+kubectl wait --for=jsonpath='{.status.ready}'=3/3 metastorecluster/example --timeout=5m
+kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
+eventually ctl put before 1
+
+leader=$(kubectl get metastorecluster example -o jsonpath='{.status.leader}')-0
+uid=$(kubectl get pod "$leader" -o jsonpath='{.metadata.uid}')
+kubectl delete pod "$leader" --grace-period=0 --force
+eventually ctl put after 2
+eventually is_pod_recreated_and_ready "$leader" "$uid"
+eventually has_value before 1
+eventually has_value after 2
+kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
+echo "kind: passed"

@@ -1,0 +1,33 @@
+#!/usr/bin/env bash
+# `make e2e-upgrade`: a rolling upgrade from an old build to the working tree and back, under load.
+#
+#   tests/e2e/upgrade/run.sh REVISION   builds this git revision once, in target/upgrade
+#   tests/e2e/upgrade/run.sh FILE       uses this metastore binary
+set -euo pipefail
+
+old=${1:?specify a git revision or the path of a metastore binary}
+[ ! -f "$old" ] || old=$(realpath "$old")
+cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+
+if [ ! -f "$old" ]; then
+    commit=$(git rev-parse --verify "$old^{commit}")
+    cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/upgrade")
+    old=$cache/metastore-$commit
+    if [ ! -f "$old" ]; then
+        # All revisions share their compiled dependencies. Fresh timestamps make cargo rebuild our crates.
+        rm -rf "$cache/source"
+        mkdir -p "$cache/source"
+        git archive "$commit" | tar --extract --touch --directory "$cache/source"
+        (
+            cd "$cache/source"
+            # shellcheck source=/dev/null
+            source .ci/scripts/environment.sh dev
+            cargo build --locked --package metastore-server --bin metastore --target-dir "$cache/target"
+        )
+        mv "$cache/target/debug/metastore" "$old"
+    fi
+fi
+
+# shellcheck source=/dev/null
+source .ci/scripts/environment.sh dev
+METASTORE_OLD_BIN=$old cargo test --workspace --test integration -- --ignored --nocapture --test-threads=1 upgrade::
