@@ -120,7 +120,7 @@ mv "$work"/*.deb "$target/dist/"
 # The charts are the same for all architectures, so only one architecture builds them.
 if [ "$(dpkg --print-architecture)" = amd64 ]; then
     say "packaging the charts"
-    helm=$(tests/tools/install-kubernetes.sh --helm | tail -n 1)/helm
+    helm=$(tests/tools/install-kubernetes.sh client)/helm
     cp -r charts "$work/"
     sed -i "s|^  imageRegistry: \"\"|  imageRegistry: \"${REGISTRY:-}\"|" "$work"/charts/*/values.yaml
     sed -i "s|^  image: \"\"|  image: ${REGISTRY:+$REGISTRY/}metastore:$version|" "$work/charts/metastore-cluster/values.yaml"

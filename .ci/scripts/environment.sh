@@ -10,6 +10,8 @@
 
 _root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 
+"$_root/.ci/scripts/prerequisites.sh" build || exit 1
+
 # A freshly installed cargo is not in this shell's PATH yet.
 _cargo_dir=$("$_root/.ci/scripts/rust.sh") || exit 1
 [ -z "$_cargo_dir" ] || export PATH="$_cargo_dir:$PATH"

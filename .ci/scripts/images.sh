@@ -5,6 +5,7 @@
 #   .ci/scripts/images.sh                    builds unoptimised binaries, and writes target/images.tar
 #   PROFILE=release .ci/scripts/images.sh    builds optimised ones
 #   BIN_DIR=DIR .ci/scripts/images.sh FILE   takes the binaries from DIR, and writes FILE
+#   QUIET=1                                  does not explain how to load the archive
 set -euo pipefail
 
 # The UID that the operator and its Pods run as.
@@ -15,13 +16,8 @@ say() { echo "images: $*" >&2; }
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 target=${CARGO_TARGET_DIR:-target}
 archive=${1:-$target/images.tar}
-if [ -z "${BIN_DIR:-}" ]; then
-    profile=${PROFILE:-dev}
-    source .ci/scripts/environment.sh "$profile"
-    cargo build --profile "$profile" --bins --package metastore-server --package metastorectl --package metastoreutl \
-        --package metastore-history --package metastore-operator
-    BIN_DIR=$target/${profile/dev/debug}
-fi
+.ci/scripts/prerequisites.sh images
+[ -n "${BIN_DIR:-}" ] || BIN_DIR=$(.ci/scripts/binaries.sh)
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 umask 022
 work=$(mktemp -d)
@@ -92,6 +88,7 @@ echo "[$(paste --serial --delimiters=, "$work/list")]" >"$work/manifest.json"
 mkdir -p "$(dirname "$archive")"
 "${tar[@]}" --file "$archive" --directory "$work" manifest.json metastore{,-operator}.{json,tar}
 
+[ -z "${QUIET:-}" ] || exit 0
 say "wrote $archive. Load it with one of these:"
 cat >&2 <<TEXT
   docker load --input $archive

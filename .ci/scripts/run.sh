@@ -47,6 +47,16 @@ show_progress() {
     printf '%s' "$line_start" >&2
 }
 
+.ci/scripts/prerequisites.sh build
+# Flags may choose other ports.
+for ((number = 0; $# == 0 && number < members; number++)); do
+    for port in $((2379 + 10 * number)) $((2380 + 10 * number)); do
+        (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null || continue
+        say "port $port is in use, perhaps by etcd or an earlier 'make run'. Stop that process first."
+        exit 1
+    done
+done
+
 cargo_directory=$(.ci/scripts/rust.sh)
 [ -z "$cargo_directory" ] || export PATH="$cargo_directory:$PATH"
 count=$(uncompiled_crates | wc -l)

@@ -1,6 +1,6 @@
 //! Tests the Helm charts without Kubernetes: `helm lint`, the effect of each value, and unknown values.
 //!
-//! `make test-all` installs helm with `tests/tools/install-kubernetes.sh --helm`. `make e2e-nodes` checks that the
+//! `make test-all` installs helm with `tests/tools/install-kubernetes.sh`. `make e2e SUITE=operator` checks that the
 //! rendered manifests work on a real cluster.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
@@ -176,11 +176,11 @@ impl Helm {
     /// Returns `None` if helm is not installed.
     fn find() -> Option<Self> {
         let output = Command::new(root().join("tests/tools/install-kubernetes.sh"))
-            .arg("--check-helm")
+            .arg("client")
             .output()
             .ok()?;
         if !output.status.success() {
-            eprintln!("skipped: install helm with `tests/tools/install-kubernetes.sh --helm`");
+            eprintln!("skipped: install helm with `tests/tools/install-kubernetes.sh client`");
             return None;
         }
         let dir = String::from_utf8(output.stdout).ok()?;
@@ -213,7 +213,9 @@ impl Helm {
                 .iter()
                 .any(|key| line.trim_start().starts_with(key))
         };
-        Ok(text.lines().filter(|line| !is_tls_data(line)).map(|line| format!("{line}\n")).collect())
+        // Versions of helm differ in the blank lines between manifests.
+        let lines = text.lines().filter(|line| !line.is_empty() && !is_tls_data(line));
+        Ok(lines.map(|line| format!("{line}\n")).collect())
     }
 }
 

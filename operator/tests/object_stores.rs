@@ -1,6 +1,6 @@
 //! Runs the backup Jobs' commands against local object store servers.
 //!
-//! Run with `make e2e-object-stores`. `tests/tools/install-stores.sh` installs the servers: versitygw for S3,
+//! Run with `make e2e SUITE=object-stores`. `tests/tools/install-stores.sh` installs the servers: versitygw for S3,
 //! which verifies signatures as AWS does, and Azurite for Azure. Google Cloud Storage is not covered, because
 //! fake-gcs-server does not implement the upload API that we use.
 
@@ -218,7 +218,7 @@ fn s3_data_dir() -> TempDir {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs object stores: run `make e2e-object-stores`"]
+#[ignore = "needs object stores: run `make e2e SUITE=object-stores`"]
 async fn backups_in_s3() {
     let dir = s3_data_dir();
     let port = free_port();
@@ -250,7 +250,7 @@ async fn start_azurite(dir: &Path) -> (Server, u16) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs object stores: run `make e2e-object-stores`"]
+#[ignore = "needs object stores: run `make e2e SUITE=object-stores`"]
 async fn backups_in_azure() {
     let dir = tempfile::tempdir().unwrap();
     let (_server, port) = start_azurite(dir.path()).await;
@@ -265,9 +265,9 @@ async fn backups_in_azure() {
     back_up_and_restore(target(AZURE_KEY), target(&wrong_key)).await;
 }
 
-/// The equivalent test for S3 is part of `make e2e-undo`.
+/// The equivalent test for S3 is part of `make e2e SUITE=undo`.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs object stores: run `make e2e-object-stores`"]
+#[ignore = "needs object stores: run `make e2e SUITE=object-stores`"]
 async fn two_archivers_share_one_archive_in_azure() {
     let dir = tempfile::tempdir().unwrap();
     let (_server, port) = start_azurite(dir.path()).await;

@@ -1,5 +1,5 @@
 //! `metastore-history` against real members. `METASTORE_TEST_SUBJECT=etcd` runs these tests with etcd, and
-//! `METASTORE_TEST_S3=PATH/versitygw` with S3 instead of a directory. `make e2e-undo` does both.
+//! `METASTORE_TEST_S3=PATH/versitygw` with S3 instead of a directory. `make e2e SUITE=undo` does both.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 

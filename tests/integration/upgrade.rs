@@ -1,4 +1,4 @@
-//! A rolling upgrade and downgrade under load. `make e2e-upgrade` sets `METASTORE_OLD_BIN` to the old build. Without
+//! A rolling upgrade and downgrade under load. `make e2e SUITE=upgrade` sets `METASTORE_OLD_BIN` to the old build. Without
 //! that variable, both builds are the same, and this is a rolling restart.
 
 #![allow(missing_docs, clippy::unwrap_used)]
@@ -16,13 +16,13 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by `make e2e-upgrade`"]
+#[ignore = "run by `make e2e SUITE=upgrade`"]
 async fn rocksdb_members_upgrade_and_downgrade_under_load() {
     with_test_timeout(TEST_TIMEOUT, upgrade_and_downgrade("rocksdb")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "run by `make e2e-upgrade`"]
+#[ignore = "run by `make e2e SUITE=upgrade`"]
 async fn memory_members_upgrade_and_downgrade_under_load() {
     with_test_timeout(TEST_TIMEOUT, upgrade_and_downgrade("memory")).await;
 }

@@ -15,4 +15,4 @@ for script in install install-clients install-nginx install-promtool install-str
 done
 ./install-browser.sh || warn_skipped "the web UI is not tested: there is no Chromium"
 ./install-axe.sh
-./install-kubernetes.sh --helm || warn_skipped "the charts are not tested: there is no helm"
+./install-kubernetes.sh client || warn_skipped "the charts are not tested: there is no helm"

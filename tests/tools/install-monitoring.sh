@@ -15,7 +15,7 @@ mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
 if [ ! -e "$cache/complete" ]; then
-    . "$here/cluster/env.sh"
+    source "$here/common.sh"
     ensure_packages curl=curl bzip2=bzip2 jq=jq jsonnet=jsonnet
     go=$("$here/go.sh")
     cd "$cache"

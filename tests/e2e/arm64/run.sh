@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# `make e2e-arm64`: cross-compiles for arm64 on x86-64 Debian or Ubuntu, and runs a smoke test under QEMU.
+# `make e2e SUITE=arm64`: cross-compiles for arm64 on x86-64 Debian or Ubuntu, and runs a smoke test under QEMU.
 # Data directories, snapshots, archives and the peer protocol must work across the two architectures.
 #
 # BIN_DIR contains the x86-64 binaries (default: target/debug).
 set -euo pipefail
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
+source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
+source .ci/scripts/environment.sh
+build_binaries
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
-amd64_binaries=$(realpath "${BIN_DIR:-$target/debug}")
+amd64_binaries=$BIN_DIR
 readonly triple=aarch64-unknown-linux-gnu sysroot=/usr/aarch64-linux-gnu
 
 if ! hash aarch64-linux-gnu-g++ qemu-aarch64 2>/dev/null; then
@@ -27,7 +29,6 @@ rm -rf "$work"
 mkdir -p "$work"
 cd "$work"
 
-say() { echo "arm64: $*" >&2; }
 fail() { say "$*; the logs are in $work"; exit 1; }
 expect() { [ "$1" = "$2" ] || fail "line ${BASH_LINENO[0]}: expected '$1', got '$2'"; }
 eventually() {

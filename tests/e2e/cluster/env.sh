@@ -1,114 +1,166 @@
 # shellcheck shell=bash disable=SC2034
-# Settings shared by the cluster scripts. Sourced, not run. Every value can be set in the environment.
-
+# Settings and helpers for the scripts that start or use a cluster. Sourced, not run.
+#
+#   CLUSTER_DIR   the cluster's certificates, kubeconfigs, logs and data
+#   IP_FAMILY     ipv4 (default), or ipv6 for an IPv6-only cluster
+#   IPV4_PREFIX   the first two bytes of all IPv4 addresses (default: 10.97)
 set -euo pipefail
 
 SCRIPT_DIR=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
+source "$SCRIPT_DIR/../../tools/common.sh"
 
-CACHE_DIR=${CACHE_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/metastore/kubernetes-1.37.2}   # binaries and build directories, kept between runs
-BIN_DIR=${BIN_DIR:-$CACHE_DIR/bin}
-CLUSTER_DIR=${CLUSTER_DIR:-$CACHE_DIR/cluster}         # certificates, kubeconfigs, logs and pids of one cluster
-
-K8S_VERSION=${K8S_VERSION:-v1.37.2}
-ETCD_VERSION=${ETCD_VERSION:-v3.7.5}
-HELM_VERSION=${HELM_VERSION:-v4.3.1}
-CONTAINERD_VERSION=${CONTAINERD_VERSION:-v2.4.2}
-COREDNS_VERSION=${COREDNS_VERSION:-v1.15.0}
-
-export GOTOOLCHAIN=local
-# Same settings as ../install.sh, to share its build cache.
-export GOFLAGS="${GOFLAGS:-} -mod=mod -buildvcs=false -trimpath"
-
-log() { printf '%s %s\n' "$(date +%H:%M:%S)" "$*" >&2; }
-die() { log "error: $*"; exit 1; }
-
-# ensure_packages COMMAND=PACKAGE ... installs the packages whose command is missing.
-ensure_packages() {
-  local pair missing=()
-  for pair in "$@"; do
-    PATH="$PATH:/usr/sbin:/sbin:/usr/lib/cni" command -v "${pair%%=*}" >/dev/null || missing+=("${pair#*=}")
-  done
-  [ ${#missing[@]} -eq 0 ] && return 0
-  log "apt: installing ${missing[*]}"
-  apt-get update -qq >/dev/null
-  DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null 2> >(grep -v apt-utils >&2)
-}
-
-# wait_for SECONDS COMMAND ... repeats the command until it succeeds.
-wait_for() {
-  local end=$(($(date +%s) + $1)); shift
-  until "$@" >/dev/null 2>&1; do
-    [ "$(date +%s)" -lt "$end" ] || return 1
-    sleep 0.1
-  done
-}
-
-# All addresses are local: there is a bridge in the caller's network namespace and one namespace per node.
-SECURE_PORT=${SECURE_PORT:-6443}
-BRIDGE=${BRIDGE:-mst0}
-NODE_NET=${NODE_NET:-10.97.0}          # .1 is this machine (API server, DNS), .1N is node N
-POD_NET=${POD_NET:-10.244}             # node N has POD_NET.N.0/24
-SERVICE_NET=${SERVICE_NET:-10.96}      # SERVICE_NET.0.0/16
-HOST_IP=$NODE_NET.1
-PROVISIONER=test.metastore.io/directory   # the storage class's provisioner: see provisioner.sh
-
+export CLUSTER_DIR=${CLUSTER_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/metastore/cluster}
 PKI=$CLUSTER_DIR/pki
+PIDS=$CLUSTER_DIR/pids
+LOGS=$CLUSTER_DIR/logs
 KUBECONFIG_ADMIN=$CLUSTER_DIR/admin.kubeconfig
+# The provisioner of the default StorageClass: see provisioner.sh.
+PROVISIONER=test.metastore.io/directory
 
-# ensure_certificate NAME SUBJECT [SAN]: creates a key and a certificate signed by the cluster CA, unless they exist.
-ensure_certificate() {
-  local name=$1 subject=$2 san=${3:-}
-  [ -e "$PKI/$name.crt" ] && return 0
-  mkdir -p "$PKI"
-  if [ ! -e "$PKI/ca.crt" ]; then
-    openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj /CN=test-ca \
-      -addext basicConstraints=critical,CA:TRUE -addext keyUsage=critical,keyCertSign,cRLSign,digitalSignature \
-      -keyout "$PKI/ca.key" -out "$PKI/ca.crt" 2>/dev/null
-  fi
-  openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "$subject" \
-    -keyout "$PKI/$name.key" -out "$PKI/$name.csr" 2>/dev/null
-  openssl x509 -req -in "$PKI/$name.csr" -CA "$PKI/ca.crt" -CAkey "$PKI/ca.key" -days 3650 -out "$PKI/$name.crt" \
-    -set_serial "0x$(openssl rand -hex 8)" -extfile <(
-      echo "keyUsage=critical,digitalSignature"
-      echo "extendedKeyUsage=serverAuth,clientAuth"
-      [ -z "$san" ] || echo "subjectAltName=$san") 2>/dev/null
-  rm "$PKI/$name.csr"
+# A cluster keeps the settings that up.sh started it with.
+# shellcheck source=/dev/null
+[ ! -e "$CLUSTER_DIR/settings" ] || source "$CLUSTER_DIR/settings"
+
+# NETWORK names the host's interface, the bridge's network namespace, and the nodes' cgroups.
+# HOST_IP is this machine's address on that interface. The API server and DNS listen on it.
+case ${IP_FAMILY:=ipv4} in
+ipv4)
+  : "${IPV4_PREFIX:=10.97}"
+  NETWORK=metastore4 ALL_CIDR=$IPV4_PREFIX.0.0/16 HOST_IP=$IPV4_PREFIX.0.1 NODE_PREFIX_LENGTH=24
+  POD_CIDR=$IPV4_PREFIX.128.0/17 SERVICE_CIDR=$IPV4_PREFIX.64.0/18 DEFAULT_ROUTE=0.0.0.0/0
+  KUBERNETES_SERVICE_IP=$IPV4_PREFIX.64.1
+  pod_cidr() { echo "$IPV4_PREFIX.13$1.0/24"; }
+  ;;
+ipv6)
+  NETWORK=metastore6 ALL_CIDR=fd97::/16 HOST_IP=fd97::1 NODE_PREFIX_LENGTH=64
+  POD_CIDR=fd97:1::/32 SERVICE_CIDR=fd97:2::/112 DEFAULT_ROUTE=::/0
+  KUBERNETES_SERVICE_IP=fd97:2::1
+  pod_cidr() { echo "fd97:1:$1::/64"; }
+  ;;
+*) die "IP_FAMILY is '$IP_FAMILY': set it to ipv4 or ipv6" ;;
+esac
+node_ip() { echo "$HOST_IP$1"; }
+# host_port ADDRESS PORT
+host_port() { if [[ $1 == *:* ]]; then echo "[$1]:$2"; else echo "$1:$2"; fi; }
+
+# check_host_for_nodes ALTERNATIVE: exits if nodes cannot run on this machine. Changes nothing.
+check_host_for_nodes() {
+  as_root true 2>/dev/null || die "nodes need root, and sudo is not available. $1"
+  as_root unshare --mount --net --uts true 2>/dev/null ||
+    die "nodes need Linux namespaces, which a container has only in privileged mode. $1"
+  grep -qE '^\S+ /sys/fs/cgroup(/memory)? cgroup2? rw' /proc/mounts ||
+    die "nodes need cgroups, but /sys/fs/cgroup is not writable. $1"
+  [ -e /dev/loop-control ] || die "nodes need loop devices, but /dev/loop-control is missing. $1"
+  [ ! -e "/sys/class/net/$NETWORK" ] || die "another cluster is running. Remove it with:" \
+    "sudo CLUSTER_DIR=$(cat "/sys/class/net/$NETWORK/ifalias") $SCRIPT_DIR/down.sh"
+
+  command -v ip >/dev/null || return 0
+  [ -z "$(ip "-${IP_FAMILY#ipv}" route show root "$ALL_CIDR")" ] ||
+    die "this machine already uses addresses in $ALL_CIDR. Choose others with IPV4_PREFIX=10.N."
 }
 
-# write_kubeconfig NAME ADDRESS: writes $CLUSTER_DIR/NAME.kubeconfig, which embeds the client certificate NAME.
+# --- processes
+
+# Every process of the cluster inherits this variable, and down.sh kills exactly those that have it.
+# A PID file could name an unrelated process after a reboot.
+PROCESS_MARK=METASTORE_CLUSTER_PROCESS=$CLUSTER_DIR
+
+# start_daemon NAME COMMAND…: starts a process that outlives this script.
+start_daemon() {
+  env "$PROCESS_MARK" setsid "${@:2}" >>"$LOGS/$1.log" 2>&1 </dev/null &
+  echo $! >"$PIDS/$1"
+  disown
+}
+
+# is_running NAME: zombies do not count.
+is_running() { readlink "/proc/$(cat "$PIDS/$1")/exe" >/dev/null 2>&1; }
+
+# wait_for NAME WHAT COMMAND…: repeats COMMAND until it succeeds. Exits with the log of the daemon
+# NAME if that exits, or after a timeout.
+wait_for() {
+  local name=$1 what=$2 deadline=$((SECONDS + 300 * ${TIMEOUT_FACTOR:-1})) output
+  until output=$("${@:3}" 2>&1); do
+    if ! is_running "$name" || [ $SECONDS -ge $deadline ]; then
+      { tail -n 10 "$LOGS/$name.log" && echo "$output"; } | cut -c1-400 >&2
+      die "gave up waiting until $what; see $LOGS/$name.log"
+    fi
+    sleep 0.5
+  done
+}
+
+# in_node N COMMAND…
+in_node() {
+  PATH=$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin \
+    nsenter --target "$(cat "$PIDS/node-$1")" --mount --net --uts -- "${@:2}"
+}
+
+# set_node_link N up|down: connects or disconnects a node, without closing its connections.
+set_node_link() { ip -netns "$NETWORK" link set "node-$1" "$2"; }
+
+# --- certificates
+
+# ensure_certificate CA NAME SUBJECT [SAN]: creates $PKI/NAME.{key,crt}, and the CA if necessary.
+ensure_certificate() {
+  local ca=$PKI/$1 file=$PKI/$2 new_key=(-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes)
+  [ ! -e "$file.crt" ] || return 0
+  mkdir -p "$CLUSTER_DIR"
+  [ -e "$PKI" ] || mkdir -m 700 "$PKI"
+
+  [ -e "$ca.crt" ] || openssl req -x509 "${new_key[@]}" -days 365 -subj "/CN=$1" \
+    -addext keyUsage=critical,keyCertSign,cRLSign,digitalSignature \
+    -keyout "$ca.key" -out "$ca.crt" 2>/dev/null
+
+  openssl req "${new_key[@]}" -subj "$3" -keyout "$file.key" 2>/dev/null |
+    openssl x509 -req -CA "$ca.crt" -CAkey "$ca.key" -days 365 -out "$file.crt" \
+      -set_serial "0x$(openssl rand -hex 8)" -extfile <(
+        echo keyUsage=critical,digitalSignature
+        echo extendedKeyUsage=serverAuth,clientAuth
+        [ -z "${4:-}" ] || echo "subjectAltName=$4"
+      ) 2>/dev/null
+}
+
+# As with kubeadm, the store has a CA of its own, and requires certificates from clients and peers.
+ensure_store_certificates() {
+  ensure_certificate store-ca store /CN=store IP:127.0.0.1,DNS:localhost
+  ensure_certificate store-ca store-client /CN=kube-apiserver-etcd-client
+}
+STORE_TLS_FLAGS=(--client-cert-auth --peer-client-cert-auth
+  --{,peer-}trusted-ca-file="$PKI/store-ca.crt"
+  --{,peer-}cert-file="$PKI/store.crt" --{,peer-}key-file="$PKI/store.key")
+
+# write_kubeconfig NAME SUBJECT [SAN]: writes $CLUSTER_DIR/NAME.kubeconfig, with a new certificate.
 write_kubeconfig() {
-  local b64="base64 -w0"
-  cat > "$CLUSTER_DIR/$1.kubeconfig" <<YAML
+  ensure_certificate ca "$@"
+  install -m 600 /dev/stdin "$CLUSTER_DIR/$1.kubeconfig" <<YAML
 apiVersion: v1
 kind: Config
 clusters:
-- name: test
-  cluster: {server: "https://$2:$SECURE_PORT", certificate-authority-data: $($b64 "$PKI/ca.crt")}
+- name: metastore
+  cluster: {server: "$API_URL", certificate-authority-data: $(base64 -w0 "$PKI/ca.crt")}
 users:
 - name: $1
-  user: {client-certificate-data: $($b64 "$PKI/$1.crt"), client-key-data: $($b64 "$PKI/$1.key")}
+  user:
+    client-certificate-data: $(base64 -w0 "$PKI/$1.crt")
+    client-key-data: $(base64 -w0 "$PKI/$1.key")
 contexts:
-- name: test
-  context: {cluster: test, user: $1}
-current-context: test
+- name: metastore
+  context: {cluster: metastore, user: $1}
+current-context: metastore
 YAML
-  chmod 600 "$CLUSTER_DIR/$1.kubeconfig"
 }
 
-# admin ARGUMENT ...: runs kubectl as the cluster administrator.
-admin() { "$BIN_DIR/kubectl" --kubeconfig "$KUBECONFIG_ADMIN" "$@"; }
+# --- the API server
 
-# api PATH [FLAG ...]: prints the API server's response.
+# kubectl_as USER ARGUMENT…
+kubectl_as() {
+  "$KUBERNETES_BIN/kubectl" --kubeconfig "$CLUSTER_DIR/$1.kubeconfig" --request-timeout=60s \
+    --cache-dir "$CLUSTER_DIR/kubectl-cache" "${@:2}"
+}
+admin() { kubectl_as admin "$@"; }
+
+# api PATH…: prints the API server's responses. It starts much faster than kubectl.
 api() {
-  curl -sf -m 10 --cacert "$PKI/ca.crt" --cert "$PKI/admin.crt" --key "$PKI/admin.key" "https://127.0.0.1:$SECURE_PORT$1" "${@:2}"
-}
-
-# alive PID: whether the process is running. Zombies do not count.
-alive() { readlink "/proc/$1/exe" >/dev/null 2>&1; }
-
-# stop_pid FILE [SECONDS]: stops the process in the PID file, and kills it after the timeout.
-stop_pid() {
-  local pid; [ -e "$1" ] && pid=$(cat "$1") && rm "$1" || return 0
-  kill "$pid" 2>/dev/null || return 0
-  wait_for "${2:-5}" eval "! alive $pid" || kill -9 "$pid" 2>/dev/null || true
+  curl --silent --show-error --fail --fail-early --noproxy '*' --max-time 10 \
+    --cacert "$PKI/ca.crt" --cert "$PKI/super-admin.crt" --key "$PKI/super-admin.key" \
+    "${@/#/$API_URL}"
 }

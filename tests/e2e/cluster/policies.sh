@@ -9,7 +9,7 @@ POLL_INTERVAL_SECONDS=1
 
 # Renders the nftables table from the lists of Pods, NetworkPolicies and Namespaces.
 render_ruleset() {
-  jq -rs '
+  jq -rs --arg ip "$([ "$IP_FAMILY" = ipv4 ] && echo ip || echo ip6)" '
     def matches($selector): (.metadata.labels // {}) as $labels |
       all($selector.matchLabels // {} | to_entries[]; $labels[.key] == .value) and
       all($selector.matchExpressions[]?; $labels[.key] as $value | any(.values[]?; . == $value) as $is_in |
@@ -37,21 +37,20 @@ render_ruleset() {
     "table inet policies", "delete table inet policies", "table inet policies {",
     "chain accepted {",
     ($policies[] | .targets as $targets | .metadata.namespace as $namespace | .spec.ingress[]? |
-      (if .from then ([.from[] | sources($namespace)[]] | unique | if . == [] then empty else " ip saddr \(set)" end) else "" end) as $from |
-      (if .ports then .ports[] | " " + port else "" end) as $port | "ip daddr \($targets | set)\($from)\($port) accept"),
+      (if .from then ([.from[] | sources($namespace)[]] | unique | if . == [] then empty else " \($ip) saddr \(set)" end) else "" end) as $from |
+      (if .ports then .ports[] | " " + port else "" end) as $port | "\($ip) daddr \($targets | set)\($from)\($port) accept"),
     "}",
     "chain forward {", "type filter hook forward priority 0;", "ct state established,related accept",
-    (select($isolated != []) | "ip daddr \($isolated | set) jump accepted", "ip daddr \($isolated | set) drop"),
+    (select($isolated != []) | "\($ip) daddr \($isolated | set) jump accepted", "\($ip) daddr \($isolated | set) drop"),
     "}", "}"'
 }
 
 applied=
 while sleep "$POLL_INTERVAL_SECONDS"; do
-  lists=$(api /api/v1/pods && api /apis/networking.k8s.io/v1/networkpolicies && api /api/v1/namespaces) || continue
+  lists=$(api /api/v1/pods /apis/networking.k8s.io/v1/networkpolicies /api/v1/namespaces) || continue
   ruleset=$(render_ruleset <<<"$lists") || continue
-  # Each node has a "holder" process that keeps its Linux namespaces open.
-  holder_pids=$(cat "$CLUSTER_DIR"/node-*/pids/holder 2>/dev/null) || continue
-  [ "$applied" != "$holder_pids $ruleset" ] || continue
-  for pid in $holder_pids; do nsenter -t "$pid" -n "$(command -v nft)" -f - <<<"$ruleset" || continue 2; done
-  applied="$holder_pids $ruleset"
+  [ "$applied" != "$ruleset" ] || continue
+
+  for node in $(seq "$NODES"); do in_node "$node" nft -f - <<<"$ruleset" || continue 2; done
+  applied=$ruleset
 done

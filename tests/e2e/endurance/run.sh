@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make e2e-endurance`: three members under a mixed load with random faults. The load and the faults are in
+# `make e2e SUITE=endurance`: three members under a mixed load with random faults. The load and the faults are in
 # tests/bench/clientv3 (endurance.go, faults.go). `run.sh check` skips the run, and only plots and checks the output of
 # an earlier one.
 #
@@ -25,9 +25,9 @@ if ! hash gnuplot ip iptables 2>/dev/null; then
     apt-get install -y -qq --no-install-recommends gnuplot-nox iproute2 iptables
 fi
 if [ -z "${CHECK_HISTORY:-}" ]; then
-    (cd "$root" && bash -ec 'source .ci/scripts/environment.sh; cargo build --workspace --bins --tests')
+    CHECK_HISTORY=$("$root/.ci/scripts/binaries.sh")/check-history
 fi
-checker=$(realpath --canonicalize-existing "${CHECK_HISTORY:-$target/debug/check-history}")
+checker=$(realpath --canonicalize-existing "$CHECK_HISTORY")
 
 status=0
 if [ "${1:-}" != check ]; then

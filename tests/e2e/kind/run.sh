@@ -1,18 +1,19 @@
 #!/usr/bin/env bash
-# `make e2e-kind`: installs the operator on kind as docs/operator-guide.md describes, writes to a cluster, kills its
-# leader and reads the data back. Needs Docker and the output of `make images`. On failure, saves logs to target/kind.
+# Installs the operator from the files of `make dist` on kind, writes to a cluster, kills its leader
+# and reads the data back. Needs Docker. On failure, saves logs to target/kind.
 #
-#   kind.sh charts|manifest    tests the artifacts of `make dist` instead; set REGISTRY as for `make dist`
+#   ARGUMENTS=charts|manifest   what to install (default: charts)
+#   REGISTRY                    as for `make dist`
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml | head -n 1)
 kind=$(.ci/scripts/tool.sh kind)
-tools=$(tests/tools/install-kubernetes.sh --helm | tail -n 1)
+tools=$(tests/tools/install-kubernetes.sh client)
 work=$(mktemp -d)
-# kubectl finds its plugin in the unpacked tarball, or else in target/debug.
-export PATH=$tools:$work/bin:$target/debug:$PATH KUBECONFIG=$work/kubeconfig KIND_CLUSTER_NAME=metastore-$$
+# kubectl finds its plugin in the unpacked tarball.
+export PATH=$tools:$work/bin:$PATH KUBECONFIG=$work/kubeconfig KIND_CLUSTER_NAME=metastore-$$
 
 finish() {
     local status=$?
@@ -52,11 +53,7 @@ install_charts() {
 }
 
 "$kind" create cluster --wait 5m
-case ${1:-} in
-"")
-    "$kind" load image-archive "$target/images.tar"
-    install_charts charts/metastore-operator{-crds,}
-    ;;
+case ${1:-charts} in
 charts)
     load_release
     install_charts "$target"/dist/metastore-operator{-crds,}-"$version.tgz"
@@ -65,7 +62,7 @@ manifest)
     load_release
     kubectl apply --server-side -f "$target/dist/metastore-operator-$version.yaml"
     ;;
-*) echo "usage: kind.sh [charts|manifest]" >&2; exit 1 ;;
+*) echo "usage: run.sh [charts|manifest]" >&2; exit 1 ;;
 esac
 kubectl rollout status deployment/metastore-operator --namespace metastore-system --timeout=5m
 kubectl apply -f examples/kubernetes/cluster.yaml

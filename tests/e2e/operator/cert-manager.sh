@@ -1,8 +1,8 @@
-# Sourced by nodes.sh: cert-manager issues, renews and rotates a cluster's certificates under client load.
+# Sourced by run.sh: cert-manager issues, renews and rotates a cluster's certificates under client load.
 # cert-manager's controllers run on the host, without its validating webhook.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-cert_manager_directory=$("$here/install-cert-manager.sh" | tail -n 1)
+cert_manager_directory=$("$root/tests/tools/install-cert-manager.sh" | tail -n 1)
 issued_secrets=(issued-server-tls issued-client-tls)
 
 install_cert_manager_crds() {
@@ -49,8 +49,7 @@ YAML
     uses_current_certificates
 }
 step "cert-manager issues the certificates of a cluster" issue_certificates
-step "clients write and read with the issued certificates" start_clients issued-clients https://issued:2379 \
-    -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key
+step "clients write and read with the issued certificates" start_clients issued-clients https://issued:2379
 
 # Changing renewBefore may cause an immediate renewal, so only a second renewal shows that cert-manager's timer fired.
 was_renewed_twice() { [ "$(field certificate "$1" '{.status.revision}')" -ge 3 ]; }

@@ -1,6 +1,6 @@
-# Sourced by nodes.sh: injects random user errors and infrastructure faults for $MINUTES minutes under load, and sometimes
+# Sourced by run.sh: injects random user errors and infrastructure faults for $MINUTES minutes under load, and sometimes
 # kills the operator. SEED replays the same events.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 RANDOM=${SEED:=$RANDOM}
 say "${MINUTES:=60} minutes of chaos with SEED=$SEED"
@@ -67,11 +67,11 @@ a_member_hangs() {
     signal SIGCONT "$pod" || true
 }
 a_node_is_partitioned() {
-    local link
-    link=${BRIDGE:-mst0}-n$(one_of "$1" 1 2)
-    ip link set "$link" down
+    local node
+    node=$(one_of "$1" 1 2)
+    set_node_link "$node" down
     sleep "$2"
-    ip link set "$link" up
+    set_node_link "$node" up
 }
 no_pod_fits_the_quota() {
     local pod
@@ -109,7 +109,8 @@ a_control_plane_component_hangs() {
 }
 mapfile -t events < <(declare -F | sed -nE 's/^declare -f ((the|a|no)_.*)$/\1/p')
 
-# The example cluster would only compete for CPU.
+# The cluster has no client TLS: the events delete its CA and root password, which would lock out the
+# clients for good. The example cluster would only compete for CPU.
 kubectl delete msc example --timeout="${timeout_seconds}s" >/dev/null
 step "the cluster under test is created" eval 'apply_spec && eventually "three members serve" all_ready'
 step "clients write and read" start_clients busy-clients http://busy:2379

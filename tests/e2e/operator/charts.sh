@@ -1,10 +1,10 @@
-# Sourced by nodes.sh: tests the Helm charts, and a new member that is scheduled onto a lost node.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# Sourced by run.sh: tests the Helm charts, and a new member that is scheduled onto a lost node.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 deploy_team_chart() {
     helm upgrade --install team "$root/charts/metastore-cluster" \
         --set spec.storage.size=1Gi,spec.recovery.memberReplacement.unhealthyAfter=60s \
-        --set-json "spec.resources=$resources" "$@"
+        --values <(echo "{\"spec\": {$production}}") "$@"
 }
 install_cluster_chart() {
     # The first member must not be on the node that fails below.
@@ -71,7 +71,7 @@ non_default_values() {
 }
 step "the API server accepts the charts with non-default values" non_default_values
 third_party_resources() {
-    kubectl apply --server-side -f "$("$here/install-crds.sh" | tail -n 1)"
+    kubectl apply --server-side -f "$("$root/tests/tools/install-crds.sh" | tail -n 1)"
     kubectl wait --for=condition=Established crd --all --timeout="${timeout_seconds}s"
     validate_chart metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
     validate_chart metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true

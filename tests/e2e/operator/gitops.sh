@@ -1,5 +1,5 @@
-# Sourced by nodes.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from Git.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# Sourced by run.sh: tests Helm's wait and rollback, and objects that reappear from a backup or from Git.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 start_object_store
 git_store="{\"s3\": {\"bucket\": \"backups\", \"endpoint\": \"http://$s3_address\", \"credentialsSecretRef\": {\"name\": \"git-s3\"}}}"
@@ -7,7 +7,7 @@ deploy_git_chart() {
     helm upgrade --install git "$root/charts/metastore-cluster" --wait --timeout "$((2 * timeout_seconds))s" \
         --set "spec.replicas=${git_replicas:=3},spec.storage.size=1Gi,spec.deletion.policy=Delete" \
         --set spec.recovery.memberReplacement.unhealthyAfter=45s \
-        --set-json "spec.resources=$resources" --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
+        --values <(echo "{\"spec\": {$production}}") --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
 }
 has_bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {

@@ -1,5 +1,5 @@
-# Sourced by nodes.sh: a history archive in S3, undo, and point-in-time recovery.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# Sourced by run.sh: a history archive in S3, undo, and point-in-time recovery.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 history_store="{s3: {bucket: backups, prefix: archive, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
 archiver_selector=metastore.io/cluster=ledger,app.kubernetes.io/component=history
@@ -44,7 +44,7 @@ wait_for_verification() {
 step "a Job test-restores the archive" wait_for_verification
 enable_tls_and_auth() {
     patch_cluster ledger 3 '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}},"auth":{"enabled":true}}}'
-    patch_cluster ledger 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
+    patch_cluster ledger 3 '{"spec":{"tls":{"client":{"mode":"Required","clientAuth":true}}}}'
     archiving_continues secured
 }
 step "archiving continues while the cluster enables TLS and authentication" enable_tls_and_auth

@@ -1,9 +1,9 @@
-# Sourced by nodes.sh: the lifecycle of a cluster under client load. The clients' history is checked for linearizability.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# Sourced by run.sh: the lifecycle of a cluster under client load. The clients' history is checked for linearizability.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-step "clients write and read" start_clients plain-clients http://example:2379
+step "clients write and read" start_clients clients https://example:2379
 idle() { sleep 10; } # the baseline for the other measurements
-step_under_load plain-clients "a ten-second baseline" idle
+step_under_load clients "a ten-second baseline" idle
 
 # --- routine operations
 preview_scaling() {
@@ -14,9 +14,6 @@ preview_scaling() {
     output_is 3 field msc example '{.spec.replicas}'
 }
 step "plan previews a valid change, and rejects an invalid one" preview_scaling
-step_under_load plain-clients "scaling from three to five" scale example 5
-step_under_load plain-clients "scaling down to three" scale example 3
-step_under_load plain-clients "a rolling restart for a new configuration" patch_cluster example 3 '{"spec":{"config":{"logLevel":"warn"}}}'
 
 # Kill the operator every few seconds, at arbitrary points in its work.
 kill_operators() {
@@ -27,13 +24,13 @@ kill_operators() {
 }
 kill_operators &
 operator_killer_pid=$!
-step_under_load plain-clients "scaling up to five while operators are killed" scale example 5
-step_under_load plain-clients "scaling down to three while operators are killed" scale example 3
+step_under_load clients "scaling up to five while operators are killed" scale example 5
+step_under_load clients "scaling down to three while operators are killed" scale example 3
 kill "$operator_killer_pid"
 operator_killer_pid=
 
 drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
-step_under_load plain-clients "draining a node" drain
+step_under_load clients "draining a node" drain
 rebalance() {
     output_is False condition example MembersSpread
     kubectl uncordon node-2
@@ -46,22 +43,15 @@ spread_members() {
     # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
     patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
 }
-step_under_load plain-clients "moving a member back to the uncordoned node" rebalance
+step_under_load clients "moving a member back to the uncordoned node" rebalance
 lose_pod() {
     local pod before
     pod=$(follower example)-0
     before=$(incarnation "$pod")
     kubectl delete pod "$pod" && wait_for_restart example 3 "$pod" "$before"
 }
-step_under_load plain-clients "deleting a Pod" lose_pod
-kill_member() {
-    local pod before
-    pod=$("$1" example)-0
-    before=$(incarnation "$pod")
-    signal SIGKILL "$pod" && wait_for_restart example 3 "$pod" "$before"
-}
-step_under_load plain-clients "kill -9 of a follower" kill_member follower
-step_under_load plain-clients "kill -9 of the leader" kill_member leader
+step_under_load clients "deleting a Pod" lose_pod
+step_under_load clients "kill -9 of a follower" kill_member follower
 lose_volume() {
     local member
     member=$(follower example)
@@ -69,7 +59,7 @@ lose_volume() {
     kubectl delete pod "$member-0" --wait=false
     wait_for_replacement example 3 "$member"
 }
-step_under_load plain-clients "losing a volume and its PVC" lose_volume
+step_under_load clients "losing a volume and its PVC" lose_volume
 # unhealthyAfter exceeds the 50 s that Kubernetes takes to detect a lost node. Otherwise, the replacement member could
 # be scheduled onto the lost node.
 patch_cluster example 3 '{"spec":{"recovery":{"memberReplacement":{"unhealthyAfter":"60s","maxPerHour":5}}}}' >/dev/null
@@ -85,10 +75,10 @@ wipe_member() {
     signal SIGKILL "$member-0"
     wait_for_replacement example 3 "$member"
 }
-step_under_load plain-clients "wiping the leader" wipe_member
+step_under_load clients "wiping the leader" wipe_member
 # The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
 output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
-    step_under_load plain-clients "spreading the members again" spread_members
+    step_under_load clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {
     local member
@@ -97,13 +87,13 @@ partition_node() {
     eventually "the member on the lost node is replaced" is_removed example "$member"
     eventually "three members serve without the node" has_converged example 3
 }
-step_under_load plain-clients "losing a node" partition_node
+step_under_load clients "losing a node" partition_node
 heal_partition() {
     reconnect_node 2
     eventually "no Pod is left over" output_is 3 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member -o name | wc -l'
     eventually "three members serve" has_converged example 3
 }
-step_under_load plain-clients "the node comes back" heal_partition
+step_under_load clients "the node comes back" heal_partition
 # The storage class does not allow expansion until it is patched.
 expand_volumes() {
     kubectl patch msc example --type=merge -p '{"spec":{"storage":{"size":"2Gi"}}}'
@@ -116,18 +106,13 @@ expand_volumes() {
     kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
 }
 volume_sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.items[*].status.capacity.storage}'; }
-step_under_load plain-clients "expanding the volumes" expand_volumes
+step_under_load clients "expanding the volumes" expand_volumes
 
 # --- backup by a Job, restore by an init container, while clients write
-kubectl apply -f - >/dev/null <<'YAML'
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: backups}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
-YAML
+create_claim backups >/dev/null
 back_up() { kubectl metastore backup example --claim backups --wait; }
-step_under_load plain-clients "a verified backup" back_up
-backup=$(kubectl get msb -o jsonpath='{.items[0].metadata.name}')
+step_under_load clients "a verified backup" back_up
+backup=$(kubectl get msb --sort-by=.metadata.creationTimestamp -o jsonpath='{.items[-1].metadata.name}')
 step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to restored --wait
 output_is hello value restored greeting || die "the restored cluster has no data"
 kubectl delete msc restored --timeout="${timeout_seconds}s" >/dev/null
@@ -146,7 +131,7 @@ YAML
     kubectl wait --for=condition=Verified msb/in-s3 --timeout="${timeout_seconds}s"
     [ -n "$(find "$work/objects/backups/night" -name '*.manifest.json')" ]
 }
-step_under_load plain-clients "a verified backup into S3" back_up_to_s3
+step_under_load clients "a verified backup into S3" back_up_to_s3
 step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
 output_is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
 kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
@@ -163,19 +148,36 @@ step "retained data takes precedence over a backup" restore_is_rejected
 old_leader=$(operator_leader)
 kill_operator
 has_new_leader() { local holder; holder=$(operator_leader) && [ -n "$holder" ] && [ "$holder" != "$old_leader" ]; }
-step_under_load plain-clients "another operator is the leader" eventually "another operator is the leader" has_new_leader
-# Enable TLS on a cluster in use: first alongside plaintext, then exclusively.
-accepts_plaintext() { curl -sf -m 5 "http://$(field pod "$(leader example)-0" '{.status.podIP}'):2379/version"; }
-step_under_load plain-clients "a rolling restart to accept both TLS and plaintext" patch_cluster example 3 \
+step_under_load clients "another operator is the leader" eventually "another operator is the leader" has_new_leader
+step_under_load clients "scaling down to one" scale example 1
+step "the clients' history is checked" stop_clients clients
+show_verdict clients
+output_is hello value example greeting || die "the key is gone"
+
+# --- enabling TLS on a cluster in use: first alongside plaintext, then exclusively
+create_plain_cluster() {
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: plain}
+spec: {replicas: 3, storage: {size: 1Gi}, resources: $resources}
+YAML
+    eventually "three members serve" has_converged plain 3
+    in_shell plain metastorectl put greeting hello
+}
+step "a cluster without client TLS" create_plain_cluster
+step "clients write and read in plaintext" start_clients plain-clients http://plain:2379
+accepts_plaintext() { curl -sf -m 5 "http://$(pod_address "$(leader plain)-0" 2379)/version"; }
+step_under_load plain-clients "a rolling restart to accept both TLS and plaintext" patch_cluster plain 3 \
     '{"spec":{"tls":{"issuer":{"operatorCA":{}},"client":{"mode":"Permissive"}}}}'
 accepts_plaintext >"$work/out" || die "plaintext is rejected too early"
-output_is hello value example greeting || die "the key cannot be read with TLS"
-step_under_load plain-clients "scaling down to one" scale example 1
+output_is hello value plain greeting || die "the key cannot be read with TLS"
 step "the clients' history is checked" stop_clients plain-clients
 show_verdict plain-clients
-step "plaintext is rejected" patch_cluster example 1 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
+step "plaintext is rejected" patch_cluster plain 3 '{"spec":{"tls":{"client":{"mode":"Required"}}}}'
 if accepts_plaintext >"$work/out"; then die "plaintext is still accepted"; fi
-output_is hello value example greeting || die "the key is gone"
+output_is hello value plain greeting || die "the key is gone"
+kubectl delete msc plain --timeout="${timeout_seconds}s" >/dev/null
 
 # --- exceeding the storage quota
 exceed_quota() {
@@ -183,20 +185,19 @@ exceed_quota() {
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: full}
-spec: {replicas: 3, storage: {size: 1Gi}, config: {quota: 32Mi}, resources: $resources}
+spec: {replicas: 3, storage: {size: 1Gi}, config: {quota: 32Mi}, $production}
 YAML
     eventually "three members serve" has_converged full 3
     # Fill the store with old revisions, so that compaction frees most of the space.
-    in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put history >/dev/null 2>&1 || exit 0; done; exit 1'
+    fill full history
     eventually "the operator has reclaimed space" has_disarm_event full
     eventually "the store accepts writes again" in_shell full metastorectl put small one
     eventually "three members serve" has_converged full 3
 }
-has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
 step "space is reclaimed after a NOSPACE alarm" exceed_quota
 # Live keys fill the store, so only the user can free space.
 free_space() {
-    in_shell full sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0); for number in $(seq 200); do echo "$value" | metastorectl put "live/$number" >/dev/null 2>&1 || exit 0; done; exit 1'
+    fill full 'live/$number'
     eventually "the operator reports that the store is full" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
     in_shell full metastorectl del --prefix live/
     timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
@@ -245,7 +246,7 @@ YAML
     done
     kubectl apply -f - <<YAML
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: pinned},
- spec: {replicas: 1, storage: {size: 1Gi, storageClassName: local}, resources: $resources}}
+ spec: {replicas: 1, storage: {size: 1Gi, storageClassName: local}, $production}}
 YAML
     eventually "the cluster serves" has_converged pinned 1
     in_shell pinned metastorectl put canary kept
@@ -268,17 +269,16 @@ step "root writes with TLS" eventually "root may write" put_as_root
 # probe_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.
 probe_peer_port() {
     local address
-    address=$(field pod "$(leader secure)-0" '{.status.podIP}')
+    address=$(pod_address "$(leader secure)-0" 2380)
     field secret "$1" '{.data.tls\.crt}' | base64 -d >"$work/tls.crt"
     field secret "$1" '{.data.tls\.key}' | base64 -d >"$work/tls.key"
     # Connect from the member's own node, which NetworkPolicies do not block.
-    "$here/cluster/node-exec.sh" "$(node_of "$(leader secure)-0")" \
-        curl --silent --show-error --fail --max-time 10 --insecure --cert "$work/tls.crt" --key "$work/tls.key" "https://$address:2380/version"
+    in_node "$(node_of "$(leader secure)-0")" \
+        curl --silent --show-error --fail --max-time 10 --insecure --cert "$work/tls.crt" --key "$work/tls.key" "https://$address/version"
 }
 requires_peer_certificate() { probe_peer_port secure-peer-tls && ! probe_peer_port secure-client-tls; }
 step "the peer port rejects a client certificate" requires_peer_certificate
-step "clients write and read with TLS" start_clients secure-clients https://secure:2379 \
-    -cacert=/tls/ca.crt -cert=/tls/tls.crt -key=/tls/tls.key -user=root -password=/root-user/password
+step "clients write and read with TLS" start_clients secure-clients https://secure:2379
 step_under_load secure-clients "scaling from one to three with TLS" scale secure 3
 rotate_certificates() {
     local pods pod

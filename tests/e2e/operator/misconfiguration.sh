@@ -1,5 +1,5 @@
-# Sourced by nodes.sh: common user errors, and how to recover the data.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# Sourced by run.sh: common user errors, and how to recover the data.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 pvc_uids() { kubectl get pvc -l "metastore.io/cluster=$1,!metastore.io/retired" -o jsonpath='{.items[*].metadata.uid}' | tr ' ' '\n' | sort; }
 
@@ -15,7 +15,7 @@ spec:
   resources: $resources
   pods: {labels: {team: shop}}
   networkPolicy: {clientPodLabels: {app: checkout}}
-  tls: {client: {mode: Required}, peer: {mode: Required}, issuer: {operatorCA: {}}}
+  tls: {client: {mode: Required, clientAuth: true}, peer: {mode: Required}, issuer: {operatorCA: {}}}
   auth: {enabled: true}
   recovery: {memberReplacement: {unhealthyAfter: 60s}}
 ---

@@ -1,8 +1,8 @@
-# Sourced by nodes.sh: a real Prometheus discovers its targets through our PodMonitors, and evaluates our dashboard
+# Sourced by run.sh: a real Prometheus discovers its targets through our PodMonitors, and evaluates our dashboard
 # and alerts as well as etcd's. jq stands in for the Prometheus Operator.
-# shellcheck shell=bash disable=SC2154 # nodes.sh sets the variables.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-monitoring=$("$here/install-monitoring.sh" | tail -n 1)
+monitoring=$("$root/tests/tools/install-monitoring.sh" | tail -n 1)
 prometheus_address=127.0.0.1:19090
 job=metastore-etcd/default/etcd
 
@@ -54,7 +54,7 @@ dashboard_has_data() {
 create_monitored_clusters() {
     # Delete the other clusters, because the queries below count the leaders and alerts of all clusters.
     kubectl delete msc --all --timeout="${timeout_seconds}s"
-    kubectl apply --server-side -f "$("$here/install-crds.sh" | tail -n 1)"
+    kubectl apply --server-side -f "$("$root/tests/tools/install-crds.sh" | tail -n 1)"
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
         --set monitoring.podMonitor=true,monitoring.prometheusRule=true,monitoring.labels.release=stack
     kubectl create namespace neighbour
@@ -63,7 +63,7 @@ create_monitored_clusters() {
  spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd},
- spec: {storage: {size: 1Gi}, resources: $resources, networkPolicy: {clientPodLabels: {app: checkout}},
+ spec: {storage: {size: 1Gi}, $production, networkPolicy: {clientPodLabels: {app: checkout}},
         history: {store: {pvc: {claimName: monitored}}}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd, namespace: neighbour},

@@ -1,51 +1,54 @@
 #!/usr/bin/env bash
-# End-to-end test on a real Kubernetes: a control plane on MetaStore, three nodes that run containers, images built
-# from this tree, the operator installed with Helm, and a three-member cluster applied with kubectl. While the cluster
-# is scaled, restarted, drained, killed, wiped and partitioned, a Pod with etcd's Go client continuously reads and writes
-# through its Service and records every response. At the end, no acknowledged write may be lost, the history must be
-# linearizable, and no API call by the operator may have been forbidden.
+# The operator on three real nodes: a control plane on MetaStore, images built from this tree, and
+# the operator installed with Helm. While its clusters are scaled, restarted, killed, wiped and
+# partitioned, a Pod with etcd's Go client reads and writes through their Service. No acknowledged
+# write may be lost, the history must be linearizable, and RBAC may deny the operator no request.
 #
-# The test namespace is restricted: it has a ResourceQuota, enforces Pod Security `restricted` and NetworkPolicies, and
-# its volumes cannot be expanded.
+# The namespace has a ResourceQuota, and enforces Pod Security `restricted` and NetworkPolicies.
 #
-#   tests/e2e/operator/run.sh          BIN_DIR=target/release: where the binaries are (default: target/debug)
-#   KEEP=1 tests/e2e/operator/run.sh   leave everything running for inspection; cluster/down.sh --purge stops it
-#   REPORT=FILE                        write a table of the write downtime during each operation
-#   PARTS=lifecycle                    run only these parts; default: all nodes-*.sh except chaos
-#   PARTS=chaos MINUTES=60             random user errors and infrastructure faults. SEED=N replays them
-#   TIMEOUT_FACTOR=2                   multiplies all timeouts, for a busy machine
-#
-# Needs root, and permission to create Linux namespaces and cgroups. Run it with `make e2e-nodes`.
+#   PARTS=core               the parts to run, which are the scripts next to this one. CI runs `core`.
+#                            The default is all of them except `chaos`
+#   PARTS=chaos MINUTES=60   random user errors and infrastructure faults. SEED=N replays them
+#   IP_FAMILY=ipv6           an IPv6-only cluster
+#   KEEP=1                   leaves the cluster running for inspection
+#   REPORT=FILE              writes a table of the write downtime during each operation
+#   TIMEOUT_FACTOR=2         multiplies all timeouts, for a busy machine
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
-root=$(cd "$here/../.." && pwd)
-binaries=${BIN_DIR:-${CARGO_TARGET_DIR:-$root/target}/debug}
-unset BIN_DIR # The scripts in cluster/ would look for the Kubernetes binaries there.
-bin=$("$here/install.sh" | tail -n 1)
-tools=$("$here/../tools/install.sh" | tail -n 1)
-stores=$("$here/install-stores.sh" versitygw | tail -n 1)
-export CLUSTER_DIR=${CLUSTER_DIR:-$(dirname "$bin")/nodes-test}
-export KUBECONFIG=$CLUSTER_DIR/admin.kubeconfig
-work=$(mktemp -d)
-# kubectl finds the kubectl-metastore plugin in $work.
-export PATH=$work:$bin:$PATH
-audit=$work/audit.log
-# Timeout for one operation.
-timeout_seconds=$((180 * ${TIMEOUT_FACTOR:-1}))
-
-say() { echo "nodes: $*" >&2; }
-die() { say "$*"; exit 1; }
+source "$here/../suite.sh"
+: "${CLUSTER_DIR:=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-${IP_FAMILY:-ipv4}}"
+: "${PARTS:=core lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}"
+cluster_scripts=$root/tests/e2e/cluster
 
 # --- prerequisites
-[ "$(id -u)" = 0 ] || die "cannot run here: root is needed for nodes that run containers"
-unshare --mount --net --uts true 2>/dev/null || die "cannot run here: not permitted to create namespaces (unshare --mount --net --uts)"
-[ -d /sys/fs/cgroup ] && [ -w /sys/fs/cgroup ] || die "cannot run here: /sys/fs/cgroup cannot be written"
+[ "$(id -u)" = 0 ] || die "this suite needs root, for nodes that run containers"
+for part in $PARTS; do [ "$part" != run ] && [ -e "$here/$part.sh" ] || die "there is no part '$part' in $here"; done
+.ci/scripts/prerequisites.sh images
+# Remove what an earlier run has kept.
+CLUSTER_DIR=$CLUSTER_DIR "$cluster_scripts/down.sh"
+# shellcheck source=tests/e2e/cluster/env.sh
+source "$cluster_scripts/env.sh"
+check_host_for_nodes "Use a virtual machine."
+
+KUBERNETES_BIN=$(tests/tools/install-kubernetes.sh nodes)
+tools=$(tests/tools/install.sh | tail -n 1)
+build_binaries
+
+work=$(mktemp -d)
+# kubectl finds the kubectl-metastore plugin in $work.
+export PATH=$work:$KUBERNETES_BIN:$PATH:/usr/sbin:/sbin KUBECONFIG=$KUBECONFIG_ADMIN KUBECACHEDIR=$work/cache
+unset {http,https,all}_proxy {HTTP,HTTPS,ALL}_PROXY
+# A login takes seconds on a busy machine.
+export ETCDCTL_DIAL_TIMEOUT=30s ETCDCTL_COMMAND_TIMEOUT=30s
+audit=$work/audit.log
+# Timeout for one operation.
+timeout_seconds=$((300 * ${TIMEOUT_FACTOR:-1}))
 
 finish() {
     local status=$?
     for process in ${operator_killer_pid:-} ${object_store_pid:-} ${prometheus_pid:-} ${cert_manager_pid:-}; do kill "$process" 2>/dev/null || true; done
-    if [ "$status" != 0 ]; then
+    if [ "$status" != 0 ] && kubectl get --raw /readyz --request-timeout=10s >/dev/null 2>&1; then
         say "failed; current state:"
         kubectl get pods,msc,msb,mst,pvc -A -o wide >&2 || true
         kubectl get msc -A -o jsonpath='{range .items[*]}{.metadata.name}{": "}{range .status.conditions[*]}{.type}={.status} {.message}{"\n  "}{end}{"\n"}{end}' >&2 || true
@@ -53,7 +56,12 @@ finish() {
         kubectl logs -n metastore-system -l app.kubernetes.io/name=metastore-operator --prefix --tail=15 2>/dev/null | cut -c1-600 >&2 || true
         kubectl logs -l metastore.io/cluster --prefix --tail=5 2>/dev/null | cut -c1-400 >&2 || true
     fi
-    [ -n "${KEEP:-}" ] || "$here/cluster/down.sh" --purge || true
+    if [ -n "${KEEP:-}" ]; then
+        say "the cluster is running: export KUBECONFIG=$KUBECONFIG"
+        say "remove it with: CLUSTER_DIR=$CLUSTER_DIR $cluster_scripts/down.sh"
+    else
+        "$cluster_scripts/down.sh"
+    fi
     rm -rf "$work"
 }
 trap finish EXIT
@@ -83,12 +91,21 @@ step_under_load() {
     echo "$begin $(now) $name" >>"$work/$pod.phases"
 }
 
+# Matches authorization decisions, not status 403: admission also returns 403, such as for a denied
+# volume expansion.
+no_request_was_denied() {
+    grep --max-count=3 '"authorization.k8s.io/decision":"forbid"' "$audit" >&2 || return 0
+    say "the chart's role lacks a permission"
+    return 1
+}
+
 # eventually WHAT COMMAND…: retries COMMAND until it succeeds. WHAT describes the condition in the timeout message.
 eventually() {
     local what=$1 end=$((SECONDS + timeout_seconds))
     shift
     while [ $SECONDS -lt $end ]; do
         if "$@" >"$work/last" 2>&1; then return; fi
+        no_request_was_denied || return
         sleep 2
     done
     cat "$work/last" >&2
@@ -122,6 +139,10 @@ YAML
 }
 # The resources of every member.
 resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}'
+# A cluster's spec in production: limits, mutual TLS and authentication.
+production='"resources": '$resources', "auth": {"enabled": true},
+  "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": {"operatorCA": {}}}'
+production=${production//$'\n'/}
 # create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec fields.
 create_pod() {
     kubectl apply -f - <<YAML
@@ -136,9 +157,9 @@ spec:
   ${3:-}
 YAML
 }
-# apply_example FILE: applies an example, adding the resources that the namespace requires.
+# apply_example FILE: applies an example, with the production settings.
 apply_example() {
-    kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {\"resources\": $resources}}" -o yaml | kubectl apply -f -
+    kubectl patch --local -f "$root/examples/kubernetes/$1" --type=merge -p "{\"spec\": {$production}}" -o yaml | kubectl apply -f -
 }
 
 members() { field msc "$1" '{.status.members[*].name}'; }
@@ -168,52 +189,70 @@ node_of() { local node; node=$(field pod "$1" '{.spec.nodeName}') && echo "${nod
 signal() {
     local id
     id=$(field pod "$2" '{.status.containerStatuses[0].containerID}')
-    "$here/cluster/node-exec.sh" "$(node_of "$2")" ctr -n k8s.io task kill --signal "$1" "${id#containerd://}"
+    in_node "$(node_of "$2")" ctr -n k8s.io task kill --signal "$1" "${id#containerd://}"
 }
 leader() { field msc "$1" '{.status.leader}'; }
 volume_directory() { echo "$CLUSTER_DIR/volumes/$(field pvc "$1" '{.spec.volumeName}')"; }
 operator_leader() { kubectl get lease -n metastore-system metastore-operator -o jsonpath='{.spec.holderIdentity}'; }
 kill_operator() { { kubectl delete pod -n metastore-system --grace-period=0 --force "$(operator_leader)" || true; } >/dev/null 2>&1; }
 # disconnect_node N
-disconnect_node() { ip link set "${BRIDGE:-mst0}-n$1" down; }
+disconnect_node() { set_node_link "$1" down; }
 # reconnect_node N: reconnects node N, and waits for the node and for its kube-proxy, whose watches can back off for a
 # minute after the node is ready.
 reconnect_node() {
-    local address
-    ip link set "${BRIDGE:-mst0}-n$1" up
+    local ip port
+    set_node_link "$1" up
     eventually "the node is back" output_is True field node "node-$1" '{.status.conditions[?(@.type=="Ready")].status}'
-    address=$(kubectl expose -n metastore-system deployment/metastore-operator --name probe -o jsonpath='{.spec.clusterIP}:{.spec.ports[0].port}')
-    eventually "the node reaches a new Service" "$here/cluster/node-exec.sh" "$1" curl --silent --show-error --noproxy '*' --max-time 2 "http://$address"
+    read -r ip port <<<"$(kubectl expose -n metastore-system deployment/metastore-operator --name probe -o jsonpath='{.spec.clusterIP} {.spec.ports[0].port}')"
+    eventually "the node reaches a new Service" in_node "$1" curl --silent --show-error --noproxy '*' --max-time 2 "http://$(host_port "$ip" "$port")"
     kubectl delete -n metastore-system service probe
 }
 follower() { field msc "$1" '{.status.members[?(@.role=="Follower")].name}' | cut -d' ' -f1; }
+# pod_address POD PORT
+pod_address() { host_port "$(field pod "$1" '{.status.podIP}')" "$2"; }
+# kill_member leader|follower: kills a member of `example`, and waits until it is back.
+kill_member() {
+    local pod before
+    pod=$("$1" example)-0
+    before=$(incarnation "$pod")
+    signal SIGKILL "$pod" && wait_for_restart example 3 "$pod" "$before"
+}
+# fill CLUSTER KEY: writes large values until the store is full. KEY may contain $number.
+fill() {
+    in_shell "$1" sh -c 'value=$(head -c 600000 /dev/urandom | base64 -w0)
+        for number in $(seq 200); do
+            output=$(echo "$value" | metastorectl put "'"$2"'" 2>&1) && continue
+            case $output in *"database space exceeded"*) exit 0 ;; esac
+        done
+        echo "the store is not full: $output"; exit 1'
+}
+has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
+# create_claim NAME
+create_claim() {
+    kubectl apply -f - <<<"{\"apiVersion\": \"v1\", \"kind\": \"PersistentVolumeClaim\", \"metadata\": {\"name\": \"$1\"},
+        \"spec\": {\"accessModes\": [\"ReadWriteOnce\"], \"resources\": {\"requests\": {\"storage\": \"1Gi\"}}}}"
+}
 # The serial number of the certificate that a member presents.
 certificate_serial() {
-    local address
-    address=$(field pod "$1" '{.status.podIP}')
     # The handshake may fail without a client certificate, but the server has sent its certificate by then.
-    { openssl s_client -connect "$address:2379" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
+    { openssl s_client -connect "$(pod_address "$1" 2379)" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
 }
 # A local S3 server with the bucket `backups`.
-s3_address=${NODE_NET:-10.97.0}.1:17070
+s3_address=$(host_port "$HOST_IP" 17070)
 start_object_store() {
     [ -z "${object_store_pid:-}" ] || return 0
+    local stores
+    stores=$(tests/tools/install-stores.sh versitygw | tail -n 1)
     mkdir -p "$work/objects/backups"
     ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" posix "$work/objects" >>"$work/s3.log" 2>&1 &
     object_store_pid=$!
 }
 
-# --- host setup
-"$here/cluster/build.sh" control-plane node dns
+# --- the Kubernetes cluster
 for binary in metastore metastorectl metastoreutl metastore-history metastore-operator kubectl-metastore check-history; do
-    [ -x "$binaries/$binary" ] || die "$binaries/$binary is not built"
-    # A debug build carries gigabytes of symbols.
-    strip -o "$work/$binary" "$binaries/$binary"
+    # A copy, so that a build during the test changes nothing.
+    strip -o "$work/$binary" "$BIN_DIR/$binary"
 done
-"$here/cluster/down.sh" --purge
-if ip link show "${BRIDGE:-mst0}" >/dev/null 2>&1; then
-    die "another test cluster is running on this machine: stop it with cluster/down.sh"
-fi
 # Audit every API call by the operator, to find any that its role forbids.
 # --audit-log-maxsize is set so high that the audit log is never rotated.
 cat >"$work/audit-policy.yaml" <<'YAML'
@@ -224,27 +263,31 @@ rules:
 - {level: Metadata, users: ["system:serviceaccount:metastore-system:metastore-operator"]}
 - {level: None}
 YAML
-step "control plane on MetaStore" env STORE_BIN="$work/metastore" \
-    APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit --audit-log-maxsize=10000" "$here/cluster/up.sh"
-for node in 1 2 3; do step "node $node" "$here/cluster/node-up.sh" $node; done
-step "images" env BIN_DIR="$work" "$root/.ci/scripts/images.sh" "$work/images.tar"
-step "the nodes load the images" "$here/cluster/load.sh" "$work/images.tar"
-step "client image" "$here/cluster/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
+step "a control plane on MetaStore, and three nodes" env NODES=3 \
+    APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit --audit-log-maxsize=10000" \
+    "$cluster_scripts/up.sh" "$work/metastore"
+load_images() {
+    BIN_DIR=$work .ci/scripts/images.sh "$work/images.tar"
+    "$cluster_scripts/load.sh" "$work/images.tar"
+    "$cluster_scripts/image.sh" localhost/clients:0.1.0-test "$tools/clientv3-check"
+}
+step "the nodes load the images" load_images
 
-# --- quick start
+# --- the operator, and the cluster `example`
 install_operator() {
     helm install metastore-operator-crds "$root/charts/metastore-operator-crds"
     # The replicas run on different nodes, so that one survives the loss of a node.
     helm install metastore-operator "$root/charts/metastore-operator" \
-        --namespace metastore-system --create-namespace --wait --timeout "${timeout_seconds}s" --set replicas=2 \
+        --namespace metastore-system --create-namespace --set replicas=2 \
         --set-json 'affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution=[{
             "topologyKey": "kubernetes.io/hostname",
             "labelSelector": {"matchLabels": {"app.kubernetes.io/name": "metastore-operator"}}}]'
+    eventually "both replicas are ready" kubectl rollout status -n metastore-system deployment/metastore-operator --timeout=10s
 }
 create_first_cluster() {
     apply_example cluster.yaml
-    kubectl wait --for=condition=Available metastorecluster/example --timeout=5m
-    kubectl wait --for=condition=AllMembersReady metastorecluster/example --timeout=5m
+    eventually "three members serve" has_converged example 3
+    eventually "the cluster is ready" output_is True condition example Ready
 }
 step "helm installs the operator" install_operator
 step "the namespace is restricted" restrict_namespace default
@@ -256,37 +299,17 @@ node_count=$(kubectl get pods -l metastore.io/cluster=example -o jsonpath='{.ite
 step "a key is put and read" in_shell example metastorectl put greeting hello
 output_is hello value example greeting || die "cannot read back the key that was just written"
 step "helm test" helm test metastore-operator --namespace metastore-system
-kubectl metastore plan example >"$work/plan" || die "kubectl metastore plan failed"
-grep -q "nothing to do" "$work/plan" || { cat "$work/plan" >&2; die "the operator still has pending actions"; }
-
-# Reads a key from a Pod through the Service name, like an application.
-read_from_pod() {
-    create_pod client 'image: "metastore:0.1.0", command: [metastorectl, "--endpoints=http://example:2379", get, --print-value-only, greeting]' >&2
-    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/client --timeout="${timeout_seconds}s" >&2
-    kubectl logs client
-    kubectl delete pod client --wait=false >&2
-}
-output_is hello read_from_pod || die "a Pod cannot reach the Service"
-say "a Pod reaches the Service"
-# The namespace denies all ingress, and the operator's NetworkPolicy opens every port except the peer port.
-reaches_only_client_port() {
-    local address
-    address=$(field pod "$(leader example)-0" '{.status.podIP}')
-    create_pod port-probe "image: \"localhost/clients:0.1.0-test\",
-      command: [sh, -c, \"nc -w 5 $address 2379 </dev/null && ! nc -w 5 $address 2380 </dev/null\"]"
-    kubectl wait --for=jsonpath='{.status.phase}'=Succeeded pod/port-probe --timeout="${timeout_seconds}s"
-    kubectl delete pod port-probe --wait=false
-}
-step "a Pod cannot reach the peer port" reaches_only_client_port
 
 # --- continuous client load
-# start_clients POD CLUSTER-URL [FLAG…]: starts a client Pod named POD, which records its operations. The Pod
-# mounts the cluster's TLS and root Secrets, if they exist. It runs on node 3, which stays up while the clients run.
+# start_clients POD CLUSTER-URL: starts a client Pod named POD, which records its operations. It uses
+# the cluster's client certificate and root password, if they exist. It runs on node 3, which stays
+# up while the clients run.
 start_clients() {
-    local pod=$1 url=$2 cluster=${2#*//} flags
+    local pod=$1 url=$2 cluster=${2#*//} flags=
     cluster=${cluster%:*}
-    shift 2
-    flags=$(printf '"%s", ' "$@" | sed 's/^"", $//')
+    [[ $url != https://* ]] || flags="-cacert=/tls/ca.crt, -cert=/tls/tls.crt, -key=/tls/tls.key,"
+    ! output_is true field msc "$cluster" '{.spec.auth.enabled}' || flags+=" -user=root, -password=/root-user/password,"
+
     create_pod "$pod" "image: \"localhost/clients:0.1.0-test\",
       args: [\"-endpoints=$url\", -duration=24h, -output=/record/history.jsonl, $flags history],
       volumeMounts: [{name: record, mountPath: /record}, {name: tls, mountPath: /tls}, {name: root, mountPath: /root-user}]" \
@@ -299,7 +322,7 @@ start_clients() {
     kubectl wait --for=condition=Ready "pod/$pod" --timeout="${timeout_seconds}s"
     eventually "the clients are ready" clients_are_ready "$pod"
     # A hard link keeps the recorded history available after the client Pod is gone.
-    ln "$CLUSTER_DIR/node-3/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
+    ln "$CLUSTER_DIR/node-3/var/lib/kubelet/pods/$(field pod "$pod" '{.metadata.uid}')/volumes/kubernetes.io~empty-dir/record/history.jsonl" "$CLUSTER_DIR/$pod.jsonl"
 }
 clients_are_ready() { kubectl logs "$1" | grep READY; }
 # stop_clients POD: the clients do a final write and wait for its watch event, then their history is checked.
@@ -321,10 +344,10 @@ delete_leftovers() {
     kubectl delete msc --field-selector 'metadata.name!=example' --timeout="${timeout_seconds}s"
     kubectl delete pvc,secret,configmap -l 'metastore.io/cluster,metastore.io/cluster!=example' --wait=false
 }
-for part in ${PARTS:-lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}; do
+for part in $PARTS; do
     # shellcheck source=/dev/null
-    source "$here/nodes-$part.sh"
-    step "the clusters of nodes-$part.sh are deleted" delete_leftovers
+    source "$here/$part.sh"
+    step "the clusters of $part.sh are deleted" delete_leftovers
 done
 
 # --- teardown
@@ -335,14 +358,13 @@ create_last_cluster() {
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: last}
-spec: {replicas: 1, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete}}
+spec: {replicas: 1, storage: {size: 1Gi}, $production, deletion: {policy: Delete}}
 YAML
     eventually "the cluster serves" has_converged last 1
 }
 step "a cluster with the deletion policy Delete is created" create_last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
-# Match authorization decisions, not status 403: admission also returns 403, such as for a denied volume expansion.
-if grep '"authorization.k8s.io/decision":"forbid"' "$audit" >&2; then die "the chart's role lacks a permission"; fi
+no_request_was_denied
 say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"
 count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }

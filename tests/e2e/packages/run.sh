@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make e2e-packages`: tests the artifacts of `make dist`.
+# `make e2e SUITE=packages`: tests the artifacts of `make dist`.
 #
 # The packages and the tarball are installed on two Debian machines, which systemd-nspawn boots. The commands come from
 # docs/user-guide.md. The image runs in a chroot, with the command lines that third-party tools pass to etcd's image.

@@ -1,10 +1,10 @@
-# Sourced by control-plane.sh after undo.sh. Replays publicly reported incidents, then random ones. Each PV is a
+# Sourced by ../control-plane/scenario.sh after undo.sh. Replays publicly reported incidents, then random ones. Each PV is a
 # directory with a file, which kube-controller-manager deletes if the reclaim policy is Delete. Secrets are encrypted.
 #
 #   INCIDENTS   the publicly reported incidents to replay [default: all]
 #   ROUNDS      the number of random incidents [default: 12]
 #   SEED        the seed for the random incidents [default: 1]
-# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.
+# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with ../control-plane/scenario.sh.
 
 # kube-controller-manager only deletes hostPath directories that are below /tmp.
 disks=$work/disks
@@ -13,7 +13,7 @@ mkdir "$disks"
 # Compact rarely, because the random incidents are undone from the store's MVCC history, not from the history archive.
 compaction_interval=2m
 
-helm() { "$bin/helm" --kubeconfig="$work/kubeconfig" "$@"; }
+helm() { "$bin/helm" --kubeconfig="$KUBECONFIG_ADMIN" "$@"; }
 etcdctl() { "$etcd_bin/etcdctl" "$@"; }
 apply_stdin() { kubectl apply -f - >/dev/null; }
 
@@ -251,7 +251,7 @@ check_invariants() {
 
 undo_incidents() {
     local name number picked
-    local -x ETCDCTL_ENDPOINTS=$client_urls XDG_STATE_HOME=$work
+    local -x "${client_environment[@]}"
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool" --interval=1s
     for name in ${INCIDENTS-namespace helm crds operator apply wipe}; do
         "incident_$name"

@@ -1,11 +1,12 @@
 #!/usr/bin/env bash
-# `make e2e-undo`: tests metastore-history with S3, against three versions of etcd, and under a real control plane.
+# `make e2e SUITE=undo`: tests metastore-history with S3, against three versions of etcd, and under a real control plane.
 #
-#   LATE_SECONDS=420 HOLD_SECONDS=300 tests/e2e/undo/run.sh     simulates human reaction times: see kubernetes/undo.sh
+#   LATE_SECONDS=420 HOLD_SECONDS=300 tests/e2e/undo/run.sh     simulates human reaction times: see undo.sh
 set -euo pipefail
 
-cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
-say() { echo "history: $*" >&2; }
+source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
+source .ci/scripts/environment.sh
+build_binaries
 
 # older_etcd VERSION: builds that etcd version unless it is cached, and prints the binary's path.
 older_etcd() {
@@ -21,14 +22,14 @@ older_etcd() {
 
 say "MetaStore, with S3"
 METASTORE_TEST_S3=$(tests/tools/install-stores.sh versitygw | tail -n 1)/versitygw cargo test --workspace --test integration -- history:: --skip differential
-tests/e2e/control-plane/run.sh undo
-tests/e2e/control-plane/run.sh incidents
+tests/e2e/control-plane/scenario.sh undo
+tests/e2e/control-plane/scenario.sh incidents
 for etcd in "$(older_etcd 3.5.15)" "$(older_etcd 3.6.5)" "$(tests/tools/install.sh | tail -n 1)/etcd"; do
     say "$("$etcd" --version | head -n 1)"
     skip_flags=(--skip differential)
     # The two older versions do not check permissions in nested transactions: GHSA-rfx7-8w68-q57q.
     [[ $etcd != */etcd-3.[56].* ]] || skip_flags+=(--skip an_undo_has_the_permissions)
     METASTORE_TEST_SUBJECT=etcd METASTORE_TEST_ETCD=$etcd cargo test --workspace --test integration -- history:: "${skip_flags[@]}"
-    METASTORE_BIN=$etcd tests/e2e/control-plane/run.sh undo
+    METASTORE_BIN=$etcd tests/e2e/control-plane/scenario.sh undo
 done
-METASTORE_BIN=$etcd tests/e2e/control-plane/run.sh incidents
+METASTORE_BIN=$etcd tests/e2e/control-plane/scenario.sh incidents

@@ -1,22 +1,20 @@
-# Sourced by control-plane.sh. Deletes a namespace and restores it, both long after the deletion and during it. The
+# Sourced by ../control-plane/scenario.sh. Deletes a namespace and restores it, both long after the deletion and during it. The
 # namespace has encrypted Secrets, a retained PV, and custom resources with owners. Also restores a deleted CRD.
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
 #   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 20]
-# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with control-plane.sh.
+# shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with ../control-plane/scenario.sh.
 
-history=${METASTORE_HISTORY_BIN:-${CARGO_TARGET_DIR:-$here/../../target}/debug/metastore-history}
-cat >"$work/encryption.yaml" <<YAML
-apiVersion: apiserver.config.k8s.io/v1
-kind: EncryptionConfiguration
-resources: [{resources: [secrets], providers: [{aescbc: {keys: [{name: key1, secret: $(openssl rand -base64 32)}]}}]}]
-YAML
+history=$binaries/metastore-history
 cat >"$work/audit.yaml" <<'YAML'
 apiVersion: audit.k8s.io/v1
 kind: Policy
 rules: [{level: Metadata, verbs: [create, update, patch, delete, deletecollection]}]
 YAML
-apiserver_options=(--encryption-provider-config="$work/encryption.yaml" --audit-policy-file="$work/audit.yaml" --audit-log-path="$work/audit.json")
+apiserver_options=(--audit-policy-file="$work/audit.yaml" --audit-log-path="$work/audit.json")
+
+client_environment=(ETCDCTL_ENDPOINTS="$client_urls" ETCDCTL_CACERT="$PKI/store-ca.crt"
+    ETCDCTL_CERT="$PKI/store-client.crt" ETCDCTL_KEY="$PKI/store-client.key" XDG_STATE_HOME="$work")
 
 shop() { kubectl --namespace shop "$@"; }
 # owned_by KIND NAME: prints ownerReferences that name this object as the owner.
@@ -58,7 +56,7 @@ uids() {
 is_healthy() {
     # There is no kubelet to terminate the Pods.
     shop get pods -o jsonpath='{range .items[?(@.metadata.deletionTimestamp)]}{.metadata.name}{"\n"}{end}' |
-        xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$work/kubeconfig" --namespace shop delete pod --grace-period=0 --force
+        xargs --no-run-if-empty "$bin/kubectl" --kubeconfig="$KUBECONFIG_ADMIN" --namespace shop delete pod --grace-period=0 --force
     output_is Bound shop get pvc data-db-0 -o jsonpath='{.status.phase}' && output_is Bound kubectl get pv data -o jsonpath='{.status.phase}' &&
         output_is "$(printf open-sesame | base64)" shop get secret password -o jsonpath='{.data.password}' &&
         output_is "db front front" shop get pods -o jsonpath='{.items[*].metadata.labels.app}'
@@ -75,7 +73,7 @@ check_restored() {
 
 undo_deletions() {
     local from=--from=$work/history errors deleted_at
-    local -x ETCDCTL_ENDPOINTS=$client_urls XDG_STATE_HOME=$work
+    local -x "${client_environment[@]}"
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool"
     fill_namespace
     create v1/Secret token "$(owned_by parcel top)" 'stringData: {a: b}'

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# `make e2e-upgrade`: a rolling upgrade from an old build to the working tree and back, under load.
+# `make e2e SUITE=upgrade`: a rolling upgrade from an old build to the working tree and back, under load.
 #
-#   tests/e2e/upgrade/run.sh REVISION   builds this git revision once, in target/upgrade
-#   tests/e2e/upgrade/run.sh FILE       uses this metastore binary
+#   OLD=REVISION   builds this git revision once, in target/upgrade (default: HEAD)
+#   OLD=FILE       uses this metastore binary
 set -euo pipefail
 
-old=${1:?specify a git revision or the path of a metastore binary}
+old=${OLD:-HEAD}
 [ ! -f "$old" ] || old=$(realpath "$old")
 cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 

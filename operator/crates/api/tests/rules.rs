@@ -1,5 +1,5 @@
 //! Tests each CEL validation rule of the CRDs with a valid and an invalid object, on create and on update.
-//! The rules are evaluated as the API server would; `make e2e-nodes` checks that a real API server accepts them.
+//! The rules are evaluated as the API server would; `make e2e SUITE=operator` checks that a real API server accepts them.
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 

@@ -1,0 +1,9 @@
+#!/usr/bin/env bash
+# Backups and archives in S3 and Azure emulators: see operator/tests/object_stores.rs.
+set -euo pipefail
+
+source "$(dirname "${BASH_SOURCE[0]}")/../suite.sh"
+tests/tools/install-stores.sh >/dev/null
+source .ci/scripts/environment.sh
+build_binaries
+cargo test --workspace --test object_stores -- --ignored

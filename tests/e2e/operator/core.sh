@@ -1,0 +1,91 @@
+# Sourced by run.sh: the part that CI runs. The everyday operations on a cluster with mutual TLS and
+# authentication, under client load.
+# shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
+
+has_nothing_to_do() { kubectl metastore plan example | grep "nothing to do"; }
+step "the operator has no pending action" eventually "the plan is empty" has_nothing_to_do
+
+step "clients write and read" start_clients core-clients https://example:2379
+
+# The namespace denies all ingress, and the operator's NetworkPolicy opens all but the peer port.
+is_closed_to_strangers() {
+    local pod ip url
+    pod=$(leader example)-0
+    ip=$(field pod "$pod" '{.status.podIP}')
+    create_pod port-probe "image: \"localhost/clients:0.1.0-test\",
+      command: [sh, -c, \"nc -w 5 $ip 2379 </dev/null && ! nc -w 5 $ip 2380 </dev/null\"]"
+    eventually "the probe has succeeded" output_is Succeeded field pod port-probe '{.status.phase}'
+    kubectl delete pod port-probe --wait=false
+
+    url=https://$(pod_address "$pod" 2379)/version
+    field secret example-client-tls '{.data.tls\.crt}' | base64 -d >"$work/tls.crt"
+    field secret example-client-tls '{.data.tls\.key}' | base64 -d >"$work/tls.key"
+    curl -fsS --insecure --max-time 30 --cert "$work/tls.crt" --key "$work/tls.key" "$url"
+    if curl -fsS --insecure --max-time 30 "$url"; then return 1; fi
+    in_shell example metastorectl auth status | grep "Authentication Status: true"
+}
+step "the cluster is closed to strangers" is_closed_to_strangers
+
+step_under_load core-clients "scaling from three to five" scale example 5
+step_under_load core-clients "scaling down to three" scale example 3
+
+# The new quota is small, so that a later step can exceed it.
+restart_with_quota() {
+    local member
+    local -A before
+    for member in $(members example); do before[$member]=$(incarnation "$member-0"); done
+
+    patch_cluster example 3 '{"spec":{"config":{"quota":"32Mi"}}}'
+    for member in "${!before[@]}"; do output_is_not "${before[$member]}" incarnation "$member-0"; done
+}
+step_under_load core-clients "a rolling restart for a new configuration" restart_with_quota
+
+# The schedule starts here, so that its first minute passes during the next step.
+create_claim scheduled >/dev/null
+kubectl apply -f - >/dev/null <<'YAML'
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupSchedule
+metadata: {name: minutely}
+spec:
+  clusterRef: {name: example}
+  schedule: "* * * * *"
+  store: {pvc: {claimName: scheduled}}
+YAML
+step_under_load core-clients "kill -9 of the leader" kill_member leader
+
+last_backup() { field msbs minutely '{.status.lastSuccessful}'; }
+is_verified() { output_is True field msb "$1" '{.status.conditions[?(@.type=="Verified")].status}'; }
+wait_for_backup() {
+    eventually "a scheduled backup has succeeded" output_is_not "" last_backup
+    last_backup >"$work/backup"
+    kubectl patch msbs minutely --type=merge -p '{"spec":{"suspend":true}}'
+    eventually "the backup is verified" is_verified "$(cat "$work/backup")"
+}
+step_under_load core-clients "a scheduled backup" wait_for_backup
+step_under_load core-clients "defragmentation" timeout "$timeout_seconds" kubectl metastore defrag example --wait
+
+# Live keys fill the store, so the alarm stays until they are deleted.
+has_nospace_alarm() { in_shell example metastorectl alarm list | grep NOSPACE; }
+recover_from_nospace() {
+    fill example 'filler/$number'
+    eventually "the alarm is raised" has_nospace_alarm
+
+    eventually "the keys are deleted" in_shell example metastorectl del --prefix filler/
+    eventually "the operator has disarmed the alarm" has_disarm_event example
+    eventually "the store accepts writes again" in_shell example metastorectl put after-the-backup 1
+    eventually "three members serve" has_converged example 3
+}
+step_under_load core-clients "a NOSPACE alarm" recover_from_nospace
+step "the clients' history is checked" stop_clients core-clients
+show_verdict core-clients
+
+restore_scheduled_backup() {
+    timeout "$timeout_seconds" kubectl metastore restore "$(cat "$work/backup")" --to from-schedule --wait
+    eventually "the restored cluster has the data" output_is hello value from-schedule greeting
+    output_is "" value from-schedule after-the-backup
+}
+step "a cluster is restored from the backup" restore_scheduled_backup
+
+# Later parts use this cluster, and write more.
+kubectl delete msbs minutely >/dev/null
+[ "$PARTS" = core ] || step "the quota is reset" patch_cluster example 3 '{"spec":{"config":null}}'
