@@ -10,6 +10,9 @@ permissions:
   contents: read
 
 jobs:
+  e2e:
+    uses: ./.github/workflows/e2e.yml
+
   nightly:
     name: ${{ matrix.name }}
     strategy:
@@ -28,13 +31,6 @@ jobs:
           - name: conformance
             # The suites run in network namespaces, which Ubuntu denies to ordinary users.
             command: sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0; make conformance
-          - name: upgrade
-            # Upgrades from the latest release, or from the previous commit if there is no release yet.
-            command: make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 || echo HEAD~)"
-          - name: kind
-            command: make e2e-kind
-          - name: packages
-            command: make dist; sudo make e2e-packages
           - name: dockerfile
             command: docker build --output target .; docker load --input target/images.tar; docker compose --file examples/compose/one-member.yaml up --wait
           - name: check
@@ -66,4 +62,3 @@ jobs:
             tests/fuzz/target/failures/
             tests/fuzz/target/*.log
             target/conformance/
-            target/kind/

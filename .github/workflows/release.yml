@@ -13,6 +13,11 @@ jobs:
     permissions:
       contents: read
 
+  e2e:
+    uses: ./.github/workflows/e2e.yml
+    permissions:
+      contents: read
+
   build:
     name: make dist
     strategy:
@@ -63,11 +68,11 @@ jobs:
         run: |
           curl --fail --silent --location --output kubeadm "https://dl.k8s.io/release/v1.37.2/bin/linux/$(dpkg --print-architecture)/kubeadm"
           chmod +x kubeadm
-          sudo make e2e-packages KUBEADM="$PWD/kubeadm"
+          sudo make e2e SUITE=packages KUBEADM="$PWD/kubeadm"
       - name: Test the upgrade from the last release
         run: |
           tar --extract --file target/dist/*-linux-*.tar.gz --strip-components 1 --directory "$RUNNER_TEMP"
-          METASTORE_BIN="$RUNNER_TEMP/bin/metastore" make e2e-upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
+          METASTORE_BIN="$RUNNER_TEMP/bin/metastore" make e2e SUITE=upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
       - name: Start the Compose examples
         run: |
           docker load --input target/dist/*-images.tar
@@ -85,15 +90,15 @@ jobs:
         if: runner.arch == 'X64'
         run: |
           export REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}"
-          tests/e2e/kind/run.sh charts
-          tests/e2e/kind/run.sh manifest
+          make e2e SUITE=kind ARGUMENTS=charts
+          make e2e SUITE=kind ARGUMENTS=manifest
       - name: Run the conformance suites
         run: |
           sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
           make conformance SERVER="$RUNNER_TEMP/bin/metastore"
 
   publish:
-    needs: [tests, verify]
+    needs: [tests, e2e, verify]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     permissions:
@@ -107,6 +112,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
+          pattern: ubuntu-*
           path: dist
           merge-multiple: true
       - name: Publish the images and the charts

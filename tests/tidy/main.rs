@@ -6,6 +6,7 @@
 
 mod charts;
 mod cycles;
+mod suites;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -1,0 +1,75 @@
+# Every end-to-end suite, on the newest Kubernetes. The nightly and release workflows call this one.
+# `make test` fails if a suite of tests/e2e is missing here.
+name: e2e
+
+on:
+  workflow_call:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  e2e:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: arm64
+            command: make e2e SUITE=arm64
+          - name: control-plane
+            command: make e2e SUITE=control-plane
+          - name: endurance
+            command: make dist; make e2e SUITE=endurance
+          - name: kind
+            command: make dist; make e2e SUITE=kind ARGUMENTS=charts; make e2e SUITE=kind ARGUMENTS=manifest
+          - name: live-migration
+            command: make e2e SUITE=live-migration
+          - name: object-stores
+            command: make e2e SUITE=object-stores
+          - name: operator
+            command: make e2e SUITE=operator PROFILE=release
+          - name: operator-chaos
+            command: make e2e SUITE=operator PROFILE=release PARTS=chaos
+          - name: operator-ipv6
+            command: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6
+          - name: packages
+            command: make dist; make e2e SUITE=packages
+          - name: quick-start
+            command: make e2e SUITE=quick-start PROVIDER=kind; make e2e SUITE=quick-start PROVIDER=nodes
+          - name: undo
+            command: make e2e SUITE=undo
+          - name: upgrade
+            # From the latest release, or from the previous commit if there is no release yet.
+            command: make e2e SUITE=upgrade OLD="$(git describe --tags --match 'v*' --abbrev=0 HEAD~ || echo HEAD~)"
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    env:
+      KUBERNETES_FROM: source
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+          fetch-depth: 0
+      - uses: Swatinem/rust-cache@c19371144df3bb44fab255c43d04cbc2ab54d1c4 # v2.9.1
+        with:
+          key: ${{ matrix.name }}
+          # RocksDB, Kubernetes and the other external tools.
+          cache-directories: ~/.cache/metastore
+          save-if: ${{ github.ref == 'refs/heads/main' }}
+      # Several suites need root. Setting `shell` explicitly enables pipefail.
+      - shell: bash
+        env:
+          COMMAND: ${{ matrix.command }}
+        run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash -ec "$COMMAND" 2>&1 | tee "$RUNNER_TEMP/output.log"
+      - if: always()
+        run: sudo chown -R "$USER" . ~/.cargo ~/.cache
+      - if: failure() || cancelled()
+        uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: e2e-${{ matrix.name }}
+          path: |
+            ${{ runner.temp }}/output.log
+            target/endurance/
+            target/kind/

@@ -1,0 +1,78 @@
+//! Every test suite must be documented, and must run in a workflow. A suite that never runs breaks
+//! unnoticed.
+
+use std::path::Path;
+
+use super::{assert_no_violations, files_under, read};
+
+/// The names of the directories of `tests/e2e` that have a `run.sh`.
+fn suites() -> Vec<String> {
+    let suites: Vec<_> = files_under("tests/e2e")
+        .iter()
+        .filter(|path| path.ends_with("run.sh"))
+        .filter_map(|path| path.parent()?.strip_prefix("tests/e2e").ok())
+        .map(|name| name.display().to_string())
+        .filter(|name| !name.is_empty())
+        .collect();
+
+    assert!(suites.iter().any(|suite| suite == "operator"), "found only {suites:?}");
+    suites
+}
+
+/// The words of a workflow, without its comments.
+fn workflow_words(name: &str) -> Vec<String> {
+    read(&Path::new(".github/workflows").join(name))
+        .lines()
+        .filter(|line| !line.trim_start().starts_with('#'))
+        .flat_map(|line| line.split([' ', ';']))
+        .map(str::to_owned)
+        .collect()
+}
+
+#[test]
+fn the_nightly_and_release_workflows_run_every_end_to_end_suite() {
+    let words = workflow_words("e2e.yml");
+    let missing: Vec<_> = suites()
+        .into_iter()
+        .map(|suite| format!("SUITE={suite}"))
+        .filter(|word| !words.contains(word))
+        .collect();
+    assert_no_violations(&missing, ".github/workflows/e2e.yml does not run:");
+
+    for workflow in ["nightly.yml", "release.yml"] {
+        let calls_it = workflow_words(workflow).contains(&"./.github/workflows/e2e.yml".to_owned());
+        assert!(calls_it, "{workflow} does not call e2e.yml");
+    }
+}
+
+#[test]
+fn a_workflow_runs_every_part_of_the_operator_suite() {
+    let script = read(Path::new("tests/e2e/operator/run.sh"));
+    let (_, defaults) = script.split_once("${PARTS:=").expect("run.sh lists its default parts");
+    let defaults: Vec<_> = defaults.split('}').take(1).flat_map(str::split_whitespace).collect();
+    let words = workflow_words("e2e.yml");
+
+    let missing: Vec<_> = files_under("tests/e2e/operator")
+        .iter()
+        .filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".sh"))
+        .filter(|part| *part != "run" && !defaults.contains(part))
+        .map(|part| format!("PARTS={part}"))
+        .filter(|word| !words.contains(word))
+        .collect();
+    assert_no_violations(&missing, "neither the default parts of run.sh nor e2e.yml include:");
+}
+
+#[test]
+fn the_readme_lists_every_directory_and_suite() {
+    let readme = read(Path::new("tests/README.md"));
+    let directories = files_under("tests").into_iter().filter_map(|path| {
+        let directory = path.parent()?.iter().nth(1)?;
+        Some(format!("`{}/`", directory.display()))
+    });
+    let suites = suites().into_iter().map(|suite| format!("| `{suite}` |"));
+
+    let mut missing: Vec<_> =
+        directories.chain(suites).filter(|text| !readme.contains(text)).collect();
+    missing.dedup();
+    assert_no_violations(&missing, "tests/README.md does not list:");
+}
