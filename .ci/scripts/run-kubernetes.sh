@@ -42,7 +42,8 @@ check_nodes() {
   * the network interface and namespace $NETWORK, with routes in $ALL_CIDR
   * the cgroups $NETWORK-node-*, and a loop device for the volumes
   * Kubernetes' processes, with their data in $state
-Missing Debian packages such as iptables and jq are installed, and stay.
+These changes stay: missing Debian packages such as iptables and jq are installed, and on cgroup v2
+the controllers that a kubelet needs are enabled.
 TEXT
 
     check_host_for_nodes "Start Docker instead, or install the operator with docs/operator-guide.md."
@@ -115,7 +116,9 @@ TEXT
 up() {
     local provider=${PROVIDER:-} binaries
     if [ -e "$state/banner" ]; then
-        say "a cluster was started earlier. To rebuild it, or after a reboot, run 'make clean-kubernetes' first"
+        "$state/bin/kubectl" get --raw /readyz --request-timeout=10s >/dev/null 2>&1 ||
+            die "the cluster of an earlier run no longer responds. Run 'make clean-kubernetes' first."
+        say "the cluster is already running. To rebuild it, run 'make clean-kubernetes' first."
         exec cat "$state/banner"
     fi
     [ ! -e "$state" ] || die "an earlier start did not finish. Run 'make clean-kubernetes' first."

@@ -1,7 +1,8 @@
 # shellcheck shell=bash disable=SC2034
 # Settings and helpers for the scripts that start or use a cluster. Sourced, not run.
 #
-#   CLUSTER_DIR   the cluster's certificates, kubeconfigs, logs and data
+#   CLUSTER_DIR   the cluster's certificates, kubeconfigs, logs and data. down.sh deletes it.
+#                 No other user may be able to write to it
 #   IP_FAMILY     ipv4 (default), or ipv6 for an IPv6-only cluster
 #   IPV4_PREFIX   the first two bytes of all IPv4 addresses (default: 10.97)
 set -euo pipefail
@@ -45,7 +46,7 @@ host_port() { if [[ $1 == *:* ]]; then echo "[$1]:$2"; else echo "$1:$2"; fi; }
 
 # check_host_for_nodes ALTERNATIVE: exits if nodes cannot run on this machine. Changes nothing.
 check_host_for_nodes() {
-  as_root true 2>/dev/null || die "nodes need root, and sudo is not available. $1"
+  as_root true || die "nodes need root, and sudo failed. $1"
   as_root unshare --mount --net --uts true 2>/dev/null ||
     die "nodes need Linux namespaces, which a container has only in privileged mode. $1"
   grep -qE '^\S+ /sys/fs/cgroup(/memory)? cgroup2? rw' /proc/mounts ||

@@ -17,7 +17,8 @@ set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../suite.sh"
-: "${CLUSTER_DIR:=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-${IP_FAMILY:-ipv4}}"
+# A directory for this run alone, so that it never removes another cluster.
+CLUSTER_DIR=$(mktemp --dry-run "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-XXXXXX")
 : "${PARTS:=core lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}"
 cluster_scripts=$root/tests/e2e/cluster
 
@@ -25,8 +26,6 @@ cluster_scripts=$root/tests/e2e/cluster
 [ "$(id -u)" = 0 ] || die "this suite needs root, for nodes that run containers"
 for part in $PARTS; do [ "$part" != run ] && [ -e "$here/$part.sh" ] || die "there is no part '$part' in $here"; done
 .ci/scripts/prerequisites.sh images
-# Remove what an earlier run has kept.
-CLUSTER_DIR=$CLUSTER_DIR "$cluster_scripts/down.sh"
 # shellcheck source=tests/e2e/cluster/env.sh
 source "$cluster_scripts/env.sh"
 check_host_for_nodes "Use a virtual machine."
@@ -93,7 +92,7 @@ step_under_load() {
 
 # Matches authorization decisions, not status 403: admission also returns 403, such as for a denied
 # volume expansion.
-no_request_was_denied() {
+rbac_denied_nothing() {
     grep --max-count=3 '"authorization.k8s.io/decision":"forbid"' "$audit" >&2 || return 0
     say "the chart's role lacks a permission"
     return 1
@@ -105,7 +104,7 @@ eventually() {
     shift
     while [ $SECONDS -lt $end ]; do
         if "$@" >"$work/last" 2>&1; then return; fi
-        no_request_was_denied || return
+        rbac_denied_nothing || return
         sleep 2
     done
     cat "$work/last" >&2
@@ -364,7 +363,7 @@ YAML
 }
 step "a cluster with the deletion policy Delete is created" create_last_cluster
 [ "$(wc -l <"$audit")" -gt 100 ] || die "the audit log has too few calls by the operator"
-no_request_was_denied
+rbac_denied_nothing
 say "$(wc -l <"$audit") API calls by the operator, none forbidden"
 mkdir -p "$work/objects"
 count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }

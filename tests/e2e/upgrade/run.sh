@@ -11,6 +11,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../../.."
 
 if [ ! -f "$old" ]; then
     commit=$(git rev-parse --verify "$old^{commit}")
+    if git diff --quiet "$commit"; then
+        echo "upgrade: the working tree equals $old: set OLD to an older revision" >&2
+        exit 1
+    fi
     cache=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}/upgrade")
     old=$cache/metastore-$commit
     if [ ! -f "$old" ]; then
