@@ -73,8 +73,7 @@ impl Server {
 }
 
 fn install_dir() -> PathBuf {
-    let script =
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tools/install-stores.sh");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/tools/install-stores.sh");
     let output = Command::new("bash").arg(script).output().unwrap();
     assert!(output.status.success(), "install-stores.sh failed: run it by hand");
     let text = String::from_utf8(output.stdout).unwrap();

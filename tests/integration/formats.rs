@@ -16,8 +16,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(180);
-const FIXTURES: &str =
-    concat!(env!("CARGO_MANIFEST_DIR"), "/integration/formats/fixtures.tar.gz");
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/integration/formats/fixtures.tar.gz");
 const ROOT_USER_FLAG: &str = "--user=root:secret";
 const ARCHIVE_FLAGS: &str = "--from=history --age-key-file=age.key";
 

@@ -22,6 +22,7 @@ pub(crate) mod disk;
 mod entry_points;
 mod extreme_numbers;
 mod failover;
+mod files;
 mod growth;
 pub(crate) mod grpc_proxy;
 mod large_deletions;

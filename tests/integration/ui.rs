@@ -569,7 +569,7 @@ async fn the_overview_reports_storage_corruption_and_repair() {
         let page = Page::open(&cluster.members[0].endpoint()).await;
         cluster.members[2].kill();
         cluster.members[1].terminate().await;
-        std::fs::remove_dir_all(cluster.members[1].data_dir().join("member/log")).unwrap();
+        std::fs::remove_dir_all(cluster.members[1].data_dir().join("member/raft")).unwrap();
         cluster.members[1].respawn();
         page.wait_for_text("The storage of m1 is being repaired.").await;
         page.wait_for_text("follower, being repaired").await;

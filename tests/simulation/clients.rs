@@ -14,7 +14,9 @@ use metastore_proto::RequestError;
 use metastore_proto::etcdserverpb as pb;
 use metastore_proto::mvccpb::Event;
 use metastore_proto::mvccpb::event::EventType;
-use metastore_tests::linearizability::{Action, Change, RecordedOp, Value, WatchBatch, WatchRecord};
+use metastore_tests::linearizability::{
+    Action, Change, RecordedOp, Value, WatchBatch, WatchRecord,
+};
 use metastore_watch::WatchOutput;
 use parking_lot::Mutex;
 use pb::request_op::Request as Op;

@@ -88,7 +88,7 @@ impl Member {
     fn damage(&mut self, damage: Damage, random_bits: usize) {
         self.apply_last_crash();
         let mut segments = self.log_files();
-        segments.retain(|path| path.extension().is_some_and(|extension| extension == "log"));
+        segments.retain(|path| path.extension().is_some_and(|extension| extension == "seg"));
         let read_segment = |path: &Path| {
             let bytes = self.disk.content(path).unwrap();
             (bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1), bytes)

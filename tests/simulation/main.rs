@@ -1059,8 +1059,7 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
 /// Runs the seeds. On failure, panics with the command that replays the first failing one.
 fn check(seeds: impl IntoIterator<Item = u64, IntoIter: Send>, scenario: Scenario) {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
-    let replay =
-        |seed| format!("SEED={seed} cargo test --workspace --test simulation {test}");
+    let replay = |seed| format!("SEED={seed} cargo test --workspace --test simulation {test}");
     check_with(seeds.into_iter(), scenario, replay);
 }
 

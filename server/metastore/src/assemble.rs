@@ -9,6 +9,7 @@ use metastore_consensus::{Consensus, ConsensusOptions, StorageHealth};
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
+use metastore_data_directory::layout;
 use metastore_keyspace::auto_compaction::AutoCompaction;
 use metastore_keyspace::{Keyspace, KeyspaceOptions, State, StateOptions};
 use metastore_member::{Feature, Member, MemberOptions, StateMachine};
@@ -120,7 +121,7 @@ pub fn open_health(config: &Config, identity: &Identity) -> io::Result<Arc<Healt
 
 /// The Raft log (WAL) directory.
 pub fn log_directory(config: &Config) -> PathBuf {
-    config.wal_dir.clone().unwrap_or_else(|| config.member_dir().join("log"))
+    layout::log_directory(&config.member_dir(), config.wal_dir.as_deref())
 }
 
 /// Opens the storage engine's directory within the data directory.

@@ -17,8 +17,8 @@ use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::{self as identity_file, Identity};
-use metastore_data_directory::marker;
 use metastore_data_directory::repair::{RepairError, Storage};
+use metastore_data_directory::{layout, marker};
 use metastore_etcd_files::etcd_directory::{StartupImportOptions, import_at_start};
 use metastore_etcd_files::placeholders;
 use metastore_gateway::Limits;
@@ -90,6 +90,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         .transpose()
         .map_err(|error| RunError::Fatal(format!("--root-password-file {error}")))?;
     let directory = prepare_data_directory(&config)?;
+    layout::check_format(&directory, config.wal_dir.as_deref())?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
     // The member keeps a file that reserves disk space. Release that space only after binding the ports, so that a duplicate

@@ -9,7 +9,7 @@ use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::members::MemberList;
-use metastore_data_directory::{applied_position, identity as identity_file, marker};
+use metastore_data_directory::{applied_position, identity as identity_file, layout, marker};
 use metastore_etcd_files::etcd_directory::{EtcdDirectory, meta_u64};
 use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::format::BoltFile;
@@ -62,6 +62,7 @@ impl OpenDirectory {
     /// Opens a data directory. `wal_directory` overrides the location of the Raft log.
     pub fn open(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
         let member_directory = path.join("member");
+        layout::check_format(&member_directory, wal_directory)?;
         let Some(identity) = identity_file::read(&member_directory)? else {
             return Err(Failure::error(format!(
                 "{} is not a MetaStore data directory: it has no member/identity.json",
@@ -70,10 +71,7 @@ impl OpenDirectory {
         };
         marker::check_single_store(&member_directory, wal_directory)?;
         let engine = detect_engine(&member_directory);
-        let log_directory = match wal_directory {
-            Some(directory) => directory.to_owned(),
-            None => member_directory.join("log"),
-        };
+        let log_directory = layout::log_directory(&member_directory, wal_directory);
         if !log_directory.is_dir() {
             return Err(Failure::error(format!(
                 "the log directory {} is missing; specify it with --wal-dir",

@@ -31,7 +31,7 @@ func (e *endurance) injectFaults() {
 		{"graceful restart", true, func() { e.restartAfter(outage, syscall.SIGTERM, anyMember) }},
 		{"member replacement", true, func() { e.replace(anyMember) }},
 		{"bit flip in the store", true, func() { e.corrupt(anyMember, "member/store/*/*.sst") }},
-		{"bit flip in the Raft log", true, func() { e.corrupt(anyMember, "member/log/*.log") }},
+		{"bit flip in the Raft log", true, func() { e.corrupt(anyMember, "member/raft/*.seg") }},
 		{"defragmentation", true, func() {
 			e.eventually("defragmentation", longTimeout, func(ctx context.Context) { must(e.Defragment(ctx, anyMember.clientURL)) })
 		}},

@@ -26,7 +26,7 @@ fn open(disk: &SimulatedDisk) -> Option<RaftLog> {
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let disk = SimulatedDisk::new();
-    let path = Path::new(DIRECTORY).join("0000000000000001.log");
+    let path = Path::new(DIRECTORY).join("0000000000000001.seg");
     drop(open(&disk).expect("an empty disk"));
     let mut segment = disk.content(&path).expect("the first segment");
     // The first byte selects what to overwrite: the records, or the state in the segment header.

@@ -118,7 +118,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
         client.put(format!("k{number}"), "v".repeat(100)).await.unwrap();
     }
     member.kill();
-    let wal_files = files(&member.data_dir().join("member/log"), "");
+    let wal_files = files(&member.data_dir().join("member/raft"), "");
     assert!(!wal_files.is_empty());
     for file in wal_files {
         damage(&file);
@@ -132,7 +132,7 @@ async fn assert_log_damage_is_rejected_or_harmless(damage: fn(&Path)) {
             assert!(!status.success(), "{status}");
             let log = member.log();
             assert!(!log.contains("panicked at"), "the member panicked:\n{log}");
-            assert!(log.contains("member/log"), "the error omits the log path:\n{log}");
+            assert!(log.contains("member/raft"), "the error omits the log path:\n{log}");
             return;
         }
         if let Ok((_, revision)) = client.get("k0").await {

@@ -125,7 +125,7 @@ fn zero_cold_value(directory: &Path) {
 }
 
 fn segments(member_dir: &Path) -> Vec<PathBuf> {
-    files(&member_dir.join("log"), ".log")
+    files(&member_dir.join("raft"), ".seg")
 }
 
 fn newest_segment(member_dir: &Path) -> PathBuf {
@@ -134,7 +134,7 @@ fn newest_segment(member_dir: &Path) -> PathBuf {
 
 /// The end offset of the synced records in the newest segment.
 fn log_end(member_dir: &Path) -> usize {
-    let end = fs::read(member_dir.join("log/end")).unwrap();
+    let end = fs::read(member_dir.join("raft/end")).unwrap();
     u64::from_le_bytes(end[8..16].try_into().unwrap()) as usize
 }
 
@@ -268,15 +268,15 @@ async fn a_damaged_log_heals() {
                 remove(&newest_segment(dir));
             }),
             ("oldest segment deleted", true, |dir| remove(&segments(dir)[0])),
-            ("zeroed block in an old segment", true, |dir| zero_cold_value(&dir.join("log"))),
-            ("flipped bit in an old entry", true, |dir| corrupt_cold_value(&dir.join("log"))),
+            ("zeroed block in an old segment", true, |dir| zero_cold_value(&dir.join("raft"))),
+            ("flipped bit in an old entry", true, |dir| corrupt_cold_value(&dir.join("raft"))),
             ("flipped bit in the last entry", true, |dir| {
                 flip_bit(&newest_segment(dir), log_end(dir) - 1);
             }),
             ("zeroed last block", true, zero_last_block),
             ("file truncated", true, |dir| truncate(&newest_segment(dir))),
             ("flipped bit in the header", true, |dir| flip_bit(&newest_segment(dir), 8)),
-            ("log deleted", true, |dir| fs::remove_dir_all(dir.join("log")).unwrap()),
+            ("log deleted", true, |dir| fs::remove_dir_all(dir.join("raft")).unwrap()),
         ];
         assert_cases_heal(cluster, cases).await;
     })
@@ -405,7 +405,7 @@ async fn leader_corruption_does_not_spread_through_snapshots() {
 async fn a_scrub_detects_corruption_in_cold_data() {
     with_test_timeout(async {
         let cluster = filled_cluster(&["--scrub-interval=1s"]).await;
-        for (member, subdirectory) in cluster.members.iter().zip(["log", "store"]) {
+        for (member, subdirectory) in cluster.members.iter().zip(["raft", "store"]) {
             let filled_at = metastore_telemetry::recent::now();
             // Wait for a scrub, because it flushes the store, which puts the cold value into an SST file.
             eventually("a scrub passes", TIMEOUT, || async {
@@ -634,14 +634,14 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
         assert_heals(&member, "store rebuilt from the log").await;
 
         member.terminate().await;
-        corrupt_cold_value(&directory.join("log"));
-        let files_before = files(&directory.join("log"), "");
+        corrupt_cold_value(&directory.join("raft"));
+        let files_before = files(&directory.join("raft"), "");
         member.respawn();
         assert_exits_with(&mut member, "restore a snapshot, or salvage").await;
-        assert_eq!(files(&directory.join("log"), ""), files_before);
+        assert_eq!(files(&directory.join("raft"), ""), files_before);
 
         // The salvage procedure from docs/self-healing.md.
-        fs::rename(directory.join("log"), directory.join("log.corrupt")).unwrap();
+        fs::rename(directory.join("raft"), directory.join("raft.corrupt")).unwrap();
         member.add_flag("--force-new-cluster");
         member.restart().await;
         assert_heals(&member, "salvaged").await;
@@ -716,7 +716,7 @@ async fn a_running_member_repairs_its_log_while_another_is_down() {
         let leader = cluster.leader().await;
         cluster.members[(leader + 1) % 3].kill();
         let member = &cluster.members[(leader + 2) % 3];
-        corrupt_cold_value(&member.data_dir().join("member/log"));
+        corrupt_cold_value(&member.data_dir().join("member/raft"));
         assert!(!scrub(member).status.success());
         wait_for_log(member, &["finished storage repair"]).await;
         assert_heals(member, "one member is down").await;

@@ -153,7 +153,7 @@ async fn one_data_directory_copied_over_another_is_rejected() {
         restore(&metastoreutl(), &file, builder, &restored_dir, &[]);
 
         // Combine the restored data directory with the old Raft log.
-        let old_wal_flag = format!("--wal-dir={}", to_str(&data_dir.join("member/log")));
+        let old_wal_flag = format!("--wal-dir={}", to_str(&data_dir.join("member/raft")));
         assert_start_fails(
             &builder.clone().data_dir(&restored_dir).flag(old_wal_flag),
             &["two logs"],

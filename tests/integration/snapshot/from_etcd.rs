@@ -160,7 +160,7 @@ async fn an_interrupted_import_is_retried() {
         let data = dir.path("data");
         restore(&tool("etcdutl"), &file, &builder, &data, &[]);
         // Simulate a crash between moving the imported files into place and writing identity.json.
-        for part in ["importing/log", "store/0", "snapshot"] {
+        for part in ["importing/raft", "store/0", "snapshot"] {
             std::fs::create_dir_all(data.join("member").join(part)).unwrap();
         }
         std::fs::write(data.join("member/store/0/CURRENT"), "half").unwrap();

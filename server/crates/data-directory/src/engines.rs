@@ -140,10 +140,7 @@ impl EngineDirectory {
 
     /// The live generation, or `None` if `CURRENT` has never been written.
     fn generation(&self) -> Result<Option<u64>, EngineError> {
-        let parse_legacy = |bytes: &[u8]| {
-            serde_json::from_slice(bytes).ok().map(|generation| CurrentGeneration { generation })
-        };
-        match metadata_file::read(&self.store().join("CURRENT"), parse_legacy) {
+        match metadata_file::read::<CurrentGeneration>(&self.store().join("CURRENT")) {
             Ok(current) => Ok(current.map(|current| current.generation)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 Err(EngineError::Corrupt(error.to_string()))
@@ -403,12 +400,10 @@ fn encode_marker(applied: &AppliedState) -> Vec<u8> {
     [&position[..], &[15 << 3 | 5], &crc32c::crc32c(&position).to_le_bytes()].concat()
 }
 
-/// Returns `None` if the marker is damaged. Legacy markers have no checksum.
+/// Returns `None` if the marker is damaged.
 fn decode_marker(bytes: &[u8]) -> Option<AppliedState> {
     let applied = applied_position::decode(bytes.to_vec().into()).ok()?;
-    let is_legacy =
-        || !applied.membership.is_empty() && applied_position::encode(&applied) == bytes;
-    (encode_marker(&applied) == bytes || is_legacy()).then_some(applied)
+    (encode_marker(&applied) == bytes).then_some(applied)
 }
 
 fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(), EngineError> {

@@ -170,7 +170,7 @@ impl Health {
     /// An I/O error if both the file and its copy are corrupt or unreadable. The member must not start.
     pub fn open(member_directory: &Path, peer_urls: Vec<String>) -> io::Result<Self> {
         let path = member_directory.join(FILE_NAME);
-        let stored = metadata_file::read::<HealthRecord>(&path, |_| None).map_err(|error| {
+        let stored = metadata_file::read::<HealthRecord>(&path).map_err(|error| {
             let advice =
                 "the member cannot know whether it may vote; replace the member, or restore a snapshot";
             io::Error::new(error.kind(), format!("{error}: {advice}"))

@@ -57,11 +57,7 @@ fn path(member_directory: &Path) -> PathBuf {
 /// # Errors
 /// `InvalidData` if both copies are damaged, in which case the member must be replaced. Otherwise an I/O error.
 pub fn read(member_directory: &Path) -> io::Result<Option<Identity>> {
-    let parse_legacy = |bytes: &[u8]| {
-        let fields: serde_json::Value = serde_json::from_slice(bytes).ok()?;
-        fields.get("checksum").is_none().then(|| serde_json::from_value(fields).ok())?
-    };
-    metadata_file::read(&path(member_directory), parse_legacy).map_err(|error| {
+    metadata_file::read(&path(member_directory)).map_err(|error| {
         if error.kind() != io::ErrorKind::InvalidData {
             return error;
         }

@@ -4,6 +4,7 @@
 //! <data-dir>/member/identity.json   member and cluster IDs        identity, ids
 //! <data-dir>/member/health.json     corruption and repairs        health
 //! <data-dir>/member/damaged-<n>/    quarantined files             repair
+//! <data-dir>/member/raft/           the Raft log                  layout
 //! <data-dir>/member/store/          the engine's generations      engines
 //! <data-dir>/member/snapshot/       snapshots for followers       engines
 //! <data-dir>/member/marker-<time>   detects mixed-in files        marker
@@ -18,6 +19,7 @@ pub mod engines;
 pub mod health;
 pub mod identity;
 pub mod ids;
+pub mod layout;
 pub mod marker;
 pub mod members;
 mod metadata_file;

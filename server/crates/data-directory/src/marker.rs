@@ -10,7 +10,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use metastore_raft_log::RealDisk;
+use metastore_raft_log::repair::has_segments;
 use metastore_telemetry::timestamp::timestamp;
+
+use crate::layout::LOG_DIRECTORY;
 
 const PREFIX: &str = "marker-";
 
@@ -41,12 +45,7 @@ pub fn renew(member_directory: &Path) -> io::Result<()> {
 
 /// Whether a directory contains Raft log segments.
 pub fn contains_log(directory: &Path) -> bool {
-    let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    entries.any(|entry| {
-        let name = entry.file_name();
-        let sequence = name.to_str().and_then(|name| name.strip_suffix(".log"));
-        sequence.is_some_and(|sequence| u64::from_str_radix(sequence, 16).is_ok())
-    })
+    has_segments(&RealDisk, directory).unwrap_or(false)
 }
 
 /// Rejects a directory with files from two stores. `wal_directory` is `--wal-dir`.
@@ -63,7 +62,7 @@ pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>)
             member_directory.display()
         )));
     }
-    let default_log = member_directory.join("log");
+    let default_log = member_directory.join(LOG_DIRECTORY);
     match wal_directory.filter(|directory| contains_log(directory) && contains_log(&default_log)) {
         Some(other) if fs::canonicalize(other)? != fs::canonicalize(&default_log)? => {
             Err(io::Error::other(format!(

@@ -41,14 +41,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
 
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
 ///
-/// `decode_legacy` decodes the older format, which has no checksum or copy. Must not run concurrently with a write.
+/// Must not run concurrently with a write.
 ///
 /// # Errors
 /// `InvalidData` if neither is intact, or `PermissionDenied` if the file is not readable. Do not treat it as missing.
-pub(crate) fn read<T: Serialize + DeserializeOwned>(
-    path: &Path,
-    decode_legacy: impl FnOnce(&[u8]) -> Option<T>,
-) -> io::Result<Option<T>> {
+pub(crate) fn read<T: Serialize + DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
     let (primary, copy) = (fs::read(path), fs::read(copy_path(path)));
     let is_missing = |file: &io::Result<Vec<u8>>| {
         file.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
@@ -67,17 +64,15 @@ pub(crate) fn read<T: Serialize + DeserializeOwned>(
         }
         _ if is_missing(&primary) && is_missing(&copy) => return Ok(None),
         (Err(reason), Err(_)) => {
-            let bytes = match primary {
+            return Err(match primary {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                    return Err(with_path(&error, "read", path));
+                    with_path(&error, "read", path)
                 }
-                primary => primary.ok().filter(|_| is_missing(&copy)),
-            };
-            bytes.as_deref().and_then(decode_legacy).ok_or_else(|| {
-                let text =
-                    format!("{} is damaged ({reason}), and has no intact copy", path.display());
-                io::Error::new(io::ErrorKind::InvalidData, text)
-            })?
+                _ => io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("{} is damaged ({reason}), and has no intact copy", path.display()),
+                ),
+            });
         }
     };
     // Not fatal: the disk may be read-only or full, and we have the value.
@@ -140,8 +135,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         let value = Numbers::from([("id".into(), 7)]);
-        // A file without a checksum is trusted only if it never had a copy.
-        let read = || read(&path, |bytes| serde_json::from_slice::<Numbers>(bytes).ok());
+        let read = || read::<Numbers>(&path);
         assert_eq!(read().unwrap(), None);
         write(&path, &value).unwrap();
         for damaged in [&path, &copy_path(&path), &path] {

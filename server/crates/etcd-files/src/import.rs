@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <data-dir>/member/importing/   the staging directory
-//!                  store, snapshot, log     moved into place one by one
+//!                  store, snapshot, raft    moved into place one by one
 //!                  identity.json            written last; it commits the import
 //! ```
 //!
@@ -20,6 +20,7 @@ use metastore_consensus::state_machine::{AppliedState, LogPosition};
 use metastore_data_directory::applied_position::APPLIED_KEY;
 use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::identity::Identity;
+use metastore_data_directory::layout::LOG_DIRECTORY;
 use metastore_data_directory::members::MemberList;
 use metastore_data_directory::{applied_position, identity as identity_file, marker, members};
 use metastore_proto::{LogIndex, MemberId, Term, authpb, peer};
@@ -42,7 +43,6 @@ use crate::format::BoltFile;
 const STAGING: &str = "importing";
 /// The directories that an import creates, other than the log directory.
 const SUBDIRECTORIES: [&str; 2] = ["store", "snapshot"];
-const LOG: &str = "log";
 /// The name of the root user and role.
 const ROOT: &str = "root";
 
@@ -117,7 +117,7 @@ pub fn import(
     let staging = target.member_directory.join(STAGING);
     // Discard the remains of an unfinished import.
     if staging.exists() {
-        for name in SUBDIRECTORIES.iter().chain([&LOG]) {
+        for name in SUBDIRECTORIES.iter().chain([&LOG_DIRECTORY]) {
             remove(&target.member_directory.join(name))?;
         }
         if let Some(directory) = target.wal_directory {
@@ -131,8 +131,8 @@ pub fn import(
     match target.wal_directory {
         Some(directory) => create_log_in_wal_directory(member, directory)?,
         None => {
-            create_log(member, &staging.join(LOG))?;
-            rename(&staging.join(LOG), &target.member_directory.join(LOG))?;
+            create_log(member, &staging.join(LOG_DIRECTORY))?;
+            rename(&staging.join(LOG_DIRECTORY), &target.member_directory.join(LOG_DIRECTORY))?;
         }
     }
     for name in SUBDIRECTORIES {
@@ -151,7 +151,10 @@ fn check_no_existing_store(
     target: &ImportTarget<'_>,
 ) -> Result<(), ImportError> {
     let has_files = |path: &PathBuf| fs::read_dir(path).is_ok_and(|mut dir| dir.next().is_some());
-    let paths = SUBDIRECTORIES.iter().chain([&LOG]).map(|name| target.member_directory.join(name));
+    let paths = SUBDIRECTORIES
+        .iter()
+        .chain([&LOG_DIRECTORY])
+        .map(|name| target.member_directory.join(name));
     let log = target.wal_directory.filter(|directory| marker::contains_log(directory));
     match paths.filter(has_files).chain(log.map(Path::to_owned)).next() {
         None => Ok(()),

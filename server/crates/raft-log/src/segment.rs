@@ -1,6 +1,6 @@
 //! Segment files.
 //!
-//! A segment is named after its sequence number, such as `0000000000000001.log`. It is preallocated with zeros, so
+//! A segment is named after its sequence number, such as `0000000000000001.seg`. It is preallocated with zeros, so
 //! that writes change no metadata and `fdatasync` is a plain flush. It starts with a 128-byte header:
 //!
 //! ```text
@@ -68,13 +68,14 @@ pub(crate) const SPARE_NAME: &str = "spare";
 pub(crate) const UNFINISHED_SPARE_NAME: &str = "spare.tmp";
 pub(crate) const LOCK_NAME: &str = "lock";
 
+/// Clean-up jobs delete `*.log`, and etcd would take `*.wal` for its own files.
 pub(crate) fn segment_name(sequence: u64) -> String {
-    format!("{sequence:016x}.log")
+    format!("{sequence:016x}.seg")
 }
 
 /// Parses the sequence number from a segment's file name.
 pub(crate) fn parse_segment_name(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".log")?;
+    let digits = name.strip_suffix(".seg")?;
     let sequence = u64::from_str_radix(digits, 16).ok()?;
     (segment_name(sequence) == name).then_some(sequence)
 }
@@ -319,7 +320,7 @@ mod tests {
     #[test]
     fn only_canonical_segment_names_are_parsed() {
         assert_eq!(parse_segment_name(&segment_name(0x1f)), Some(0x1f));
-        for name in ["1.log", "spare", "000000000000001F.log", "000000000000001f.wal"] {
+        for name in ["1.seg", "spare", "000000000000001F.seg", "000000000000001f.wal"] {
             assert_eq!(parse_segment_name(name), None, "{name}");
         }
     }

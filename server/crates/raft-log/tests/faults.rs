@@ -57,7 +57,7 @@ fn position(index: u64) -> LogPosition {
 }
 
 fn segment_path(sequence: u64) -> PathBuf {
-    log_directory().join(format!("{sequence:016x}.log"))
+    log_directory().join(format!("{sequence:016x}.seg"))
 }
 
 /// Writes a log of a few segments that ends with a commit hint: the record that `save_committed` writes.
@@ -254,7 +254,7 @@ fn the_log_of_another_member_or_cluster_is_rejected() {
     let other_member = LogIdentity { member_id: MemberId(0xbad), ..IDENTITY };
     assert_eq!(
         error_message(open_as(&disk, other_member)),
-        "raft log: /member/log/0000000000000001.log belongs to member a2, but this is member bad; check the data directory and the cluster settings"
+        "raft log: /member/raft/0000000000000001.seg belongs to member a2, but this is member bad; check the data directory and the cluster settings"
     );
     let other_cluster = LogIdentity { cluster_id: 0xbad, ..IDENTITY };
     assert!(error_message(open_as(&disk, other_cluster)).contains("belongs to cluster c1"));
@@ -471,7 +471,7 @@ fn a_second_process_is_rejected() {
         return;
     }
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("member/log");
+    let path = directory.path().join("member/raft");
     let log = open(&path).unwrap();
     assert!(matches!(open(&path), Err(LogError::Locked { .. })));
     let status = std::process::Command::new(std::env::current_exe().unwrap())

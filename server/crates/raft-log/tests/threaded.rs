@@ -197,7 +197,7 @@ fn writes_do_not_wait_for_segment_removal() {
     }
     log.close();
     let segments = RealDisk.list(directory.path()).unwrap();
-    let segments = segments.iter().filter(|name| name.ends_with(".log")).count();
+    let segments = segments.iter().filter(|name| name.ends_with(".seg")).count();
     assert!(segments <= 8, "{segments} segments remain, but 1200 entries need only about 6");
     let log = open();
     let expected: Vec<LogEntry> = (801..2000).map(entry).collect();

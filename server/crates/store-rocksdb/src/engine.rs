@@ -110,7 +110,7 @@ impl RocksDbEngine {
     /// Opens the database in `directory`, or creates it if the directory is missing or empty.
     ///
     /// # Errors
-    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, too new or was not
+    /// [`EngineError::Corrupt`] for corruption, [`EngineError::Storage`] if the database is locked, has another format or was not
     /// created by MetaStore, or [`EngineError::Io`].
     /// Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
@@ -119,7 +119,7 @@ impl RocksDbEngine {
         PinnedSstFiles::remove_leftovers(directory)
             .map_err(|error| io_error("removing replaced files in", directory, error))?;
         let db = Arc::new(open::open(directory, &settings)?);
-        let engine = Self {
+        Ok(Self {
             directory: directory.to_owned(),
             reclaimer: Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?,
             db,
@@ -129,13 +129,7 @@ impl RocksDbEngine {
             written_bytes: AtomicU64::new(0),
             flushed_bytes: AtomicU64::new(0),
             on_corruption: Box::new(|_| {}),
-        };
-        if open::needs_migration(&engine.db, directory)? {
-            metastore_store::migrate_to_history_index(&engine)?;
-            engine.flush()?;
-            open::write_format(&engine.db, directory)?;
-        }
-        Ok(engine)
+        })
     }
 
     /// Calls `report` whenever an operation finds corruption, before the operation returns the error.

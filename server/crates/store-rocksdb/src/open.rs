@@ -1,5 +1,6 @@
-//! Opens or creates a database. Rejects one that is corrupt, has a newer format, or belongs to another application.
+//! Opens or creates a database. Rejects one that is corrupt, has another format, or belongs to another application.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::ErrorKind;
@@ -7,9 +8,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use metastore_store::engine::{EngineError, Table};
-use rocksdb::{
-    ColumnFamilyDescriptor, DB, FlushOptions, InfoLogger, LogLevel, Options, ReadOptions,
-};
+use rocksdb::{DB, FlushOptions, InfoLogger, LogLevel, Options, ReadOptions};
 use rustix::fs::{Mode, OFlags};
 
 use crate::error::{io_error, open_error, operation_error};
@@ -17,8 +16,6 @@ use crate::options::{DEFAULT, RocksDbSettings, family_names, write_options};
 
 /// The format version that this binary writes. Increment it when the column families or row formats change.
 const FORMAT: u32 = 3;
-/// Older formats may have this column family instead of the history index.
-const LEGACY_INDEX_FAMILY: &str = "history_index";
 /// Key of the row that stores the format version, in the default column family.
 const FORMAT_KEY: &[u8] = b"metastore-rocksdb-format";
 /// Name prefixes of the files that RocksDB creates before `CURRENT`.
@@ -41,7 +38,7 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
         .collect();
     let expected: BTreeSet<String> = family_names().map(str::to_owned).collect();
     if existing == expected {
-        let db = open_database(directory, options, false, &[])?;
+        let db = open_database(directory, options, false)?;
         return match read_format(&db, directory)? {
             Some(format) => check_format(format, directory).map(|()| db),
             // The process exited after creating the database, but before the format row was durable.
@@ -49,27 +46,13 @@ pub(crate) fn open(directory: &Path, options: &RocksDbSettings) -> Result<DB, En
             None => Err(foreign_database_error(directory, &existing)),
         };
     }
-    // The column families differ, so check whether a newer version wrote them. Open read-only, since the directory may
+    // The column families differ, so check whether another version wrote them. Open read-only, since the directory may
     // not be ours.
-    let db = DB::open_for_read_only(&Options::default(), directory, false)
+    let db = DB::open_for_read_only(&read_only_options(), directory, false)
         .map_err(|error| open_error(directory, &error))?;
     let missing: Vec<_> = expected.difference(&existing).collect();
     let unknown: Vec<_> = existing.difference(&expected).collect();
-    let is_index = |name: &str| {
-        Table::ALL.iter().any(|table| table.is_history_index() && table.name() == name)
-    };
-    let has_old_layout = missing.iter().all(|name| is_index(name))
-        && unknown.iter().all(|name| *name == LEGACY_INDEX_FAMILY);
     match read_format(&db, directory)? {
-        // The caller updates the format row after it has migrated the data.
-        Some(format) if format < FORMAT && has_old_layout => {
-            drop(db);
-            let mut db = open_database(directory, options, true, &unknown)?;
-            for name in unknown {
-                db.drop_cf(name).map_err(|error| open_error(directory, &error))?;
-            }
-            Ok(db)
-        }
         Some(format) => {
             check_format(format, directory)?;
             Err(EngineError::Corrupt(format!(
@@ -208,7 +191,7 @@ pub fn verify_checkpoint(
 fn create(directory: &Path, options: &RocksDbSettings) -> Result<DB, EngineError> {
     fs::create_dir_all(directory)
         .map_err(|error| io_error("creating the database directory", directory, error))?;
-    let db = open_database(directory, options, true, &[])?;
+    let db = open_database(directory, options, true)?;
     write_format(&db, directory)?;
     if let Some(parent) = directory.parent().filter(|parent| !parent.as_os_str().is_empty()) {
         sync_directory(parent)?;
@@ -220,25 +203,17 @@ fn open_database(
     directory: &Path,
     options: &RocksDbSettings,
     create_missing: bool,
-    extra_families: &[&String],
 ) -> Result<DB, EngineError> {
     let mut database = options.database.clone();
     database.create_if_missing(create_missing);
     database.create_missing_column_families(create_missing);
     let map_error = |error| open_error(directory, &error);
-    let mut families = options.column_families().map_err(map_error)?;
-    let descriptor = |name: &&String| ColumnFamilyDescriptor::new(*name, Options::default());
-    families.extend(extra_families.iter().map(descriptor));
+    let families = options.column_families().map_err(map_error)?;
     DB::open_cf_descriptors(&database, directory, families).map_err(map_error)
 }
 
-/// Whether an open database uses an older format.
-pub(crate) fn needs_migration(db: &DB, directory: &Path) -> Result<bool, EngineError> {
-    Ok(read_format(db, directory)?.is_some_and(|format| format < FORMAT))
-}
-
-/// Durably stamps a new or migrated database with the current format.
-pub(crate) fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError> {
+/// Durably stamps a new database with the current format.
+fn write_format(db: &DB, directory: &Path) -> Result<(), EngineError> {
     db.put_opt(FORMAT_KEY, FORMAT.to_be_bytes(), &write_options())
         .map_err(|error| open_error(directory, &error))?;
     let mut options = FlushOptions::default();
@@ -254,12 +229,13 @@ fn read_format(db: &DB, directory: &Path) -> Result<Option<u32>, EngineError> {
 }
 
 fn check_format(format: u32, directory: &Path) -> Result<(), EngineError> {
-    if format <= FORMAT {
-        return Ok(());
-    }
+    let advice = match format.cmp(&FORMAT) {
+        Ordering::Equal => return Ok(()),
+        Ordering::Greater => "start the newer version that wrote it",
+        Ordering::Less => "save a snapshot with the build that wrote it, and restore that snapshot",
+    };
     Err(EngineError::Storage(format!(
-        "the database in {} has format {format}, but this version reads format {FORMAT}: start the newer version that \
-         wrote it",
+        "the database in {} has format {format}, but this version reads format {FORMAT}: {advice}",
         directory.display()
     )))
 }

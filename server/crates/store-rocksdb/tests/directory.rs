@@ -1,19 +1,16 @@
 //! Error messages for a directory that cannot be opened or read.
 
 mod common;
-mod store;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
 
 use common::{numbered_batch, numbered_model, open, small_options, write_numbered_batches};
-use metastore_revision_model::{KeyRange, LatestRow, Revision};
-use metastore_store::engine::{Direction, Engine, EngineError, Table, WriteBatch};
+use metastore_revision_model::Revision;
+use metastore_store::engine::{Engine, EngineError, Table};
 use metastore_store_rocksdb::RocksDbEngine;
 use rocksdb::{DB, Options};
-use store::Store;
 use tempfile::TempDir;
 
 /// If set, the test binary acts as the child: it tries to open this directory and prints the error.
@@ -180,48 +177,21 @@ fn a_newer_format_with_more_tables_is_rejected() {
 }
 
 #[test]
-fn migration_builds_the_history_index_and_removes_leaked_rows() {
-    let directory = tempfile::tempdir().expect("a temporary directory");
-    let directory = directory.path();
-    let index = |engine: &dyn Engine| {
-        [Table::Versions, Table::DeletedKeys].map(|table| common::scan_rows(engine, table, b""))
-    };
-    let latest = |engine: &dyn Engine| {
-        common::scan_latest(engine, &KeyRange::all(), Direction::Forward, usize::MAX)
-    };
-    let engine = Arc::new(open(directory));
-    let mut store = Store::open(engine.clone());
-    for _ in 0..3 {
-        store.put_all("key", 0..10, b"value");
-        store.put_all("key", 0..20, b"value");
-        store.delete_prefix("key0000001");
-    }
-    store.compact_at(store.reader.revision() / 2);
-    drop(store);
-    let expected = (index(&*engine), latest(&*engine));
-    assert!(expected.0.iter().all(|rows| !rows.is_empty()));
-    let leaked_row = LatestRow { tombstone: true, ..common::latest_row(Revision::new(2, 0), b"") };
-    let latest_rows = vec![("leaked".into(), Some(leaked_row))];
-    engine
-        .write(WriteBatch { latest: latest_rows, ..WriteBatch::default() })
-        .expect("the engine works");
-    drop(engine);
-    edit_raw_database(directory, |db| {
+fn an_earlier_format_is_rejected_and_left_untouched() {
+    let (_parent, directory) = populated_database();
+    edit_raw_database(&directory, |db| {
         db.drop_cf("versions").expect("drop the column family");
-        db.drop_cf("deleted_keys").expect("drop the column family");
         db.create_cf("history_index", &Options::default()).expect("create the column family");
         write_format(db, 2);
     });
-    // The second round simulates a crash before the format row was written.
-    for _ in 0..2 {
-        let engine = open(directory);
-        assert_eq!((index(&engine), latest(&engine)), expected);
-        drop(engine);
-        edit_raw_database(directory, |db| write_format(db, 2));
-    }
-    drop(open(directory));
-    edit_raw_database(directory, |db| db.drop_cf("versions").expect("drop the column family"));
-    assert_contains(&open_error(directory), &["damaged", "versions"]);
+    let contents = || -> Vec<_> {
+        let paths = files(&directory, |_| true).into_iter();
+        paths.map(|path| (fs::read(&path).expect("read the file"), path)).collect()
+    };
+
+    let before = contents();
+    assert_contains(&open_error(&directory), &["format 2", "reads format 3", "save a snapshot"]);
+    assert!(contents() == before);
 }
 
 #[test]

@@ -7,21 +7,14 @@
 //! A row is needed only for reads from before its change, so it is deleted once that change's revision is compacted.
 
 use bytes::Bytes;
-use metastore_revision_model::{
-    KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision, RevisionRecord,
-};
+use metastore_revision_model::{KeyRange, LatestRow, REVISION_KEY_LEN, RecordError, Revision};
 
-use crate::encoding;
-use crate::engine::{
-    Direction, Engine, EngineError, RowParts, Table, WriteBatch, break_if, try_for_each_revision,
-};
+use crate::engine::Table;
 use crate::metadata_cache::Metadata;
-use crate::shared::{STATE_ROW, StoreState};
 
 /// Encodes a zero byte in a key. It sorts after [`KEY_END`], so rows sort by key, then by revision.
 const ESCAPED_ZERO: [u8; 2] = [0, 0xff];
 const KEY_END: [u8; 2] = [0, 0];
-const MIGRATION_BATCH_ROWS: usize = 4096;
 
 pub(crate) fn table(tombstone: bool) -> Table {
     if tombstone { Table::DeletedKeys } else { Table::Versions }
@@ -93,67 +86,6 @@ fn escape(key: &[u8]) -> Vec<u8> {
         escaped.extend_from_slice(part);
     }
     escaped
-}
-
-/// Migrates an engine that predates this index: indexes its history and removes the tombstone rows from `latest`.
-/// Idempotent, so it can be rerun after a crash.
-///
-/// # Errors
-/// [`EngineError`] if the engine fails or a row is corrupt. Do not open the store.
-pub fn migrate_to_history_index(engine: &dyn Engine) -> Result<(), EngineError> {
-    let state = match engine.get_row(Table::Meta, &STATE_ROW)? {
-        Some(stored) => StoreState::decode(&stored)?,
-        None => StoreState::new(),
-    };
-    let mut batch = WriteBatch::default();
-    let from = Revision::new(state.compact_revision.saturating_add(1), 0);
-    let to = Revision::new(state.revision, i64::MAX);
-    try_for_each_revision(engine, from, to, |revision, tombstone, record| {
-        index_record(engine, revision, tombstone, &record, &mut batch)?;
-        write_if_full(engine, &mut batch)
-    })?;
-    let mut result = Ok(());
-    let all = KeyRange::all();
-    engine.scan_latest(&all, Direction::Forward, RowParts::Metadata, &mut |key, row| {
-        if row.tombstone {
-            batch.latest.push((Bytes::copy_from_slice(key), None));
-            result = write_if_full(engine, &mut batch);
-        }
-        break_if(result.is_err())
-    })?;
-    result?;
-    engine.write(batch)
-}
-
-fn index_record(
-    engine: &dyn Engine,
-    revision: Revision,
-    tombstone: bool,
-    record: &RevisionRecord,
-    batch: &mut WriteBatch,
-) -> Result<(), EngineError> {
-    if !record.previous.is_none()
-        && let Some((false, replaced)) = engine.get_revision(record.previous)?
-    {
-        let encoding::KeyValueRef { key, create_revision, version, lease, .. } =
-            encoding::fields(&replaced.key_value)?;
-        let replaced = Metadata {
-            revision: record.previous,
-            create_revision,
-            version,
-            lease,
-            tombstone: false,
-        };
-        batch.rows.push((table(tombstone), row_key(key, revision), Some(row_value(replaced))));
-    }
-    Ok(())
-}
-
-fn write_if_full(engine: &dyn Engine, batch: &mut WriteBatch) -> Result<(), EngineError> {
-    if batch.rows.len() + batch.latest.len() < MIGRATION_BATCH_ROWS {
-        return Ok(());
-    }
-    engine.write(std::mem::take(batch))
 }
 
 #[cfg(test)]

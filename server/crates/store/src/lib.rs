@@ -56,7 +56,6 @@ pub use applier::Applier;
 pub use browse::{KeyPage, KeySize, PrefixStats};
 pub use counters::{StoreCounterValues, StoreCounters};
 pub use engine::{Engine, EngineError, SharedEngine, Table};
-pub use history_index::migrate_to_history_index;
 pub use import::Importer;
 pub use lease_rows::LeaseRecord;
 pub use memory_engine::MemoryEngine;

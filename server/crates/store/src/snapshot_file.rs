@@ -28,8 +28,6 @@ use crate::metadata_cache::Metadata;
 const FILE_NAME: &str = "memory-engine.snapshot";
 /// The last byte is the version of the format.
 const MAGIC: &[u8; 8] = b"MSMEMSN\x03";
-/// Files of the previous version also contain the rows of an obsolete index, which are ignored.
-const OLD_MAGIC: &[u8; 8] = b"MSMEMSN\x02";
 const KIND_REVISIONS: u8 = 0;
 const KIND_ROWS: u8 = 1;
 const KIND_END: u8 = 2;
@@ -121,7 +119,7 @@ pub(crate) fn read(
     let mut rows = Rows::default();
     let mut magic = [0; MAGIC.len()];
     reader.read_exact(&mut magic)?;
-    if magic != *MAGIC && magic != *OLD_MAGIC {
+    if magic != *MAGIC {
         if magic[..7] == MAGIC[..7] && magic[7] > MAGIC[7] {
             return Err(EngineError::Storage(format!(
                 "the snapshot file {} is damaged or from a newer MetaStore version: upgrade, or replace this member",
@@ -202,9 +200,7 @@ fn read_rows(mut payload: Bytes, rows: &mut Rows) -> Option<u64> {
     while payload.has_remaining() {
         let key = Bytes::copy_from_slice(&take_bytes(&mut payload)?);
         let value = Bytes::copy_from_slice(&take_bytes(&mut payload)?);
-        if !table.is_history_index() {
-            rows.tables[table as usize].insert(key, value);
-        }
+        rows.tables[table as usize].insert(key, value);
         count += 1;
     }
     Some(count)

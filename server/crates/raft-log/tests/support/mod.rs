@@ -19,7 +19,7 @@ use rand::{Rng, SeedableRng};
 pub const IDENTITY: LogIdentity = LogIdentity { cluster_id: 0xc1, member_id: MemberId(0xa2) };
 
 pub fn log_directory() -> &'static Path {
-    Path::new("/member/log")
+    Path::new("/member/raft")
 }
 
 /// Runs a test once for each of `count` seeds.

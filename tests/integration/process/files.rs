@@ -1,0 +1,107 @@
+//! What other software does to a member's files: clean-up jobs, copies and offline tools.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, binaries};
+
+use super::self_healing::files;
+use super::with_test_timeout;
+
+/// Matches what jobs that free disk space look for, in files and in directories.
+const DISPOSABLE: &str = r"-type f \( -iname '*.log' -o -iname '*.log.*' -o -iname 'log*' \
+    -o -iname '*.old*' -o -iname '*tmp' -o -iname '*.bak' -o -ipath './*log/*' -o -ipath './*logs/*' \)";
+
+/// Runs a shell command in the member's data directory.
+fn shell(member: &Member, script: &str) {
+    let mut command = Command::new("sh");
+    let output = command.args(["-c", script]).current_dir(member.data_dir()).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+fn metastoreutl(command: &str, data_dir: &Path) -> Output {
+    Command::new(Binary::MetaStore.path().with_file_name("metastoreutl"))
+        .arg(command)
+        .arg(data_dir)
+        .output()
+        .unwrap()
+}
+
+async fn put_keys(member: &Member, numbers: std::ops::Range<usize>) {
+    let client = member.client();
+    for number in numbers {
+        client.put(format!("key{number}"), "value").await.unwrap();
+    }
+}
+
+async fn assert_has_keys(member: &Member, count: usize) {
+    let client = member.client();
+    for number in 0..count {
+        let (pair, _) = client.get(format!("key{number}")).await.unwrap();
+        assert!(pair.is_some(), "key{number} is lost");
+    }
+}
+
+/// The inode, modification time and checksum of every file.
+fn describe_files(directory: &Path) -> BTreeMap<PathBuf, (u64, i64, i64, u64)> {
+    let describe = |path: PathBuf| {
+        let file = path.metadata().unwrap();
+        // The placeholder for etcd's database cannot be read.
+        let checksum = BuildHasherDefault::<DefaultHasher>::new().hash_one(fs::read(&path).ok());
+        (path, (file.ino(), file.mtime(), file.mtime_nsec(), checksum))
+    };
+    files(directory, "").into_iter().map(describe).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn clean_up_jobs_destroy_nothing() {
+    with_test_timeout(async {
+        let flags = ["--snapshot-count=25", "--snapshot-catchup-entries=5"];
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
+        let actions = ["-delete", "-exec truncate -s 0 {} +", r"-exec sh -c 'echo >$0' {} \;"];
+
+        put_keys(&cluster.members[0], 0..40).await;
+        for (member, action) in cluster.members.iter().zip(actions) {
+            // Temporary files only exist for a moment, so a job that checks their age skips them.
+            // `find` fails if a file disappears under it.
+            shell(member, &format!("find . {DISPOSABLE} ! -path '*tmp*' {action} || true"));
+        }
+        put_keys(&cluster.members[0], 40..80).await;
+
+        cluster.members.iter_mut().for_each(Member::kill);
+        for (member, action) in cluster.members.iter().zip(actions) {
+            shell(member, &format!("find . {DISPOSABLE} {action}"));
+        }
+        cluster.restart_all().await;
+        for member in &cluster.members {
+            assert_has_keys(member, 80).await;
+            assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
+            member.assert_log_is_clean();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_with_the_earlier_layout_is_rejected_and_left_untouched() {
+    with_test_timeout(async {
+        let mut member = Member::start(Binary::MetaStore).await;
+        member.terminate().await;
+        shell(&member, "cd member && mv raft log && mv log/*.seg log/0000000000000001.log");
+        let before = describe_files(member.data_dir());
+
+        for flags in [&[][..], &["--force-new-cluster"]] {
+            let builder = MemberBuilder::new(Binary::MetaStore).data_dir(member.data_dir());
+            let (status, log) = builder.flags(flags).run_until_exit().await;
+            assert!(!status.success() && log.contains("development build"), "{log}");
+        }
+        let output = metastoreutl("verify", member.data_dir());
+        assert!(String::from_utf8_lossy(&output.stderr).contains("development build"));
+        assert_eq!(describe_files(member.data_dir()), before);
+    })
+    .await;
+}
