@@ -105,3 +105,39 @@ async fn a_directory_with_the_earlier_layout_is_rejected_and_left_untouched() {
     })
     .await;
 }
+
+/// Backups made with `cp --link` share inodes with the member's files. So do its own snapshots, and
+/// on some file systems the link count does not show that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn obsolete_files_are_never_truncated() {
+    with_test_timeout(async {
+        let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=1"];
+        let member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+        let client = member.client();
+        let mut open_files = BTreeMap::new();
+        let mut revision = 0;
+        // Enough for a table file and a second segment of more than 4 MiB.
+        for _ in 0..44 {
+            let mut value = vec![0; 500_000];
+            rand::fill(&mut value[..]);
+            revision = client.put(format!("large{revision}"), value).await.unwrap();
+            for path in [".sst", ".seg"].iter().flat_map(|name| files(member.data_dir(), name)) {
+                let Ok(file) = fs::File::open(&path) else { continue };
+                open_files.insert(path, (file.metadata().unwrap().len(), file));
+            }
+        }
+
+        crate::support::delete(&client, "large", "largf").await;
+        crate::support::compact(&client, revision + 1).await;
+        put_keys(&member, 0..60).await;
+        let mut defragment = Command::new(binaries::metastorectl());
+        defragment.args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "defrag"]);
+        assert!(defragment.output().unwrap().status.success());
+
+        assert!(open_files.iter().any(|(path, (bytes, _))| *bytes > 4 << 20 && !path.exists()));
+        for (path, (bytes, file)) in open_files {
+            assert!(file.metadata().unwrap().len() >= bytes, "{} was truncated", path.display());
+        }
+    })
+    .await;
+}

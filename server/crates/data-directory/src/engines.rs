@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use metastore_consensus::state_machine::{AppliedState, SnapshotFiles};
 use metastore_store::MemoryEngine;
 use metastore_store::engine::{Engine, EngineError, SharedEngine, Table};
-use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions, remove_directory_slowly};
+use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use metastore_telemetry::metrics::METRICS;
 use serde::{Deserialize, Serialize};
 
@@ -428,7 +428,7 @@ fn remove_when_unused<T: ?Sized + Send + Sync + 'static>(
         let Some(directory) = directory else { return };
         // Remove the marker first, so that a half-deleted snapshot is not mistaken for a complete one.
         let _ = fs::remove_file(directory.join(COMPLETE_MARKER));
-        if let Err(error) = remove_directory_slowly(&directory) {
+        if let Err(error) = remove_directory(&directory) {
             tracing::warn!(
                 directory = %directory.display(),
                 %error,

@@ -46,8 +46,6 @@ pub trait DiskFile: Send + Sync {
     fn write_at(&self, buffer: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the content durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
-    /// Truncates a file that is no longer being read.
-    fn shrink(&self, bytes: u64) -> io::Result<()>;
     /// Drops the file's clean pages from the page cache, so that the next read comes from the disk.
     fn drop_cache(&self) {}
 }
@@ -147,10 +145,6 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.0.sync_data()
-    }
-
-    fn shrink(&self, bytes: u64) -> io::Result<()> {
-        self.0.set_len(bytes)
     }
 
     fn drop_cache(&self) {

@@ -504,9 +504,4 @@ impl DiskFile for SimulatedFile {
         }
         Ok(())
     }
-
-    fn shrink(&self, _bytes: u64) -> io::Result<()> {
-        // The memory is freed with the file.
-        Ok(())
-    }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, TryRecvError};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -101,27 +101,6 @@ struct SpareSegmentThread {
 /// A segment is at most this many times as large as the previous one, so that a slow disk can finish zeroing the next
 /// segment before the active segment is full.
 const SEGMENT_GROWTH: u64 = 4;
-
-/// Bytes of a removed segment to free per step.
-const FREE_STEP_BYTES: u64 = 4 << 20;
-/// Delay between the steps of freeing a segment, during which the disk can serve the log's syncs.
-const FREE_STEP_DELAY: Duration = Duration::from_millis(5);
-
-/// Frees an unlinked segment gradually, because freeing it at once would delay other syncs. A segment that a reader
-/// still holds is freed when the reader drops it.
-fn free_gradually(segment: Arc<Segment>) {
-    let Ok(segment) = Arc::try_unwrap(segment) else {
-        return;
-    };
-    let mut bytes = segment.bytes;
-    while bytes > FREE_STEP_BYTES {
-        bytes -= FREE_STEP_BYTES;
-        if segment.file.shrink(bytes).is_err() {
-            return;
-        }
-        thread::sleep(FREE_STEP_DELAY);
-    }
-}
 
 /// The writer thread's main loop. It shares the writer with callers that write inline.
 pub(crate) fn run(shared: &Shared, writer: &Mutex<Option<Writer>>) {
@@ -568,7 +547,8 @@ impl Writer {
         let remover = thread::Builder::new().name("raft-log-remove".to_owned()).spawn(move || {
             // The receiver is gone if the log has been closed.
             let _ = sender.send(directory.sync());
-            unlinked_segments.into_iter().for_each(free_gradually);
+            // Closing the files frees their space.
+            drop(unlinked_segments);
         });
         match remover {
             Ok(_) => {

@@ -22,7 +22,6 @@ use rocksdb::{
 };
 
 use crate::error::{io_error, operation_error};
-use crate::old_files::PinnedSstFiles;
 use crate::open::{self, sync_directory};
 use crate::options::{
     LAST_LEVEL, LATEST, READ_AHEAD_BYTES, REVISIONS, RocksDbOptions, family_names, write_options,
@@ -115,9 +114,6 @@ impl RocksDbEngine {
     /// Retrying does not help; the message tells the administrator what to do.
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let settings = options.to_settings();
-        // Remove leftover files first: opening the database creates files, which would fail on a full disk.
-        PinnedSstFiles::remove_leftovers(directory)
-            .map_err(|error| io_error("removing replaced files in", directory, error))?;
         let db = Arc::new(open::open(directory, &settings)?);
         Ok(Self {
             directory: directory.to_owned(),
@@ -607,9 +603,6 @@ impl Engine for RocksDbEngine {
                 continue;
             }
             let family = self.family(name);
-            // Hard-link the SST files so that the replaced ones can be freed gradually. If linking fails, they are
-            // freed as RocksDB deletes them. Release the links after each table, to avoid doubling the disk usage.
-            let old_files = PinnedSstFiles::pin(&self.directory).ok();
             // The bottommost level has nothing to reclaim, unless a trivial move brought tombstones there.
             for bottommost in
                 [BottommostLevelCompaction::Skip, BottommostLevelCompaction::ForceOptimized]
@@ -620,11 +613,6 @@ impl Engine for RocksDbEngine {
                 if tombstones <= entries / 10 {
                     break;
                 }
-            }
-            if let Some(old_files) = old_files {
-                old_files.release().map_err(|error| {
-                    io_error("removing replaced files in", &self.directory, error)
-                })?;
             }
         }
         // RocksDB's C API does not return compaction errors. They only show up in this counter.

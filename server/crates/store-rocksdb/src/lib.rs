@@ -14,12 +14,10 @@
 
 mod engine;
 mod error;
-mod old_files;
 mod open;
 mod options;
 mod reclaim;
 
 pub use engine::{MemoryUsage, RocksDbEngine};
-pub use old_files::remove_directory_slowly;
 pub use open::verify_checkpoint;
 pub use options::RocksDbOptions;

@@ -95,10 +95,6 @@ impl DiskFile for BlockableFile {
         unblocked.wait_while(&mut blocked.lock(), |blocked| *blocked);
         self.file.sync_data()
     }
-
-    fn shrink(&self, bytes: u64) -> io::Result<()> {
-        self.file.shrink(bytes)
-    }
 }
 
 async fn start_with_blockable_disks() -> (Cluster, Vec<BlockableDisk>) {
