@@ -6,11 +6,15 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::time::Duration;
 
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, binaries};
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, binaries, eventually};
 
 use super::self_healing::files;
 use super::with_test_timeout;
+use crate::support::{ensure, wait_for_log};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Matches what jobs that free disk space look for, in files and in directories.
 const DISPOSABLE: &str = r"-type f \( -iname '*.log' -o -iname '*.log.*' -o -iname 'log*' \
@@ -138,6 +142,84 @@ async fn obsolete_files_are_never_truncated() {
         for (path, (bytes, file)) in open_files {
             assert!(file.metadata().unwrap().len() >= bytes, "{} was truncated", path.display());
         }
+    })
+    .await;
+}
+
+async fn wait_until_first_segment_is_replaced(member: &Member) {
+    wait_for_log(member, &["a file of the Raft log was deleted or truncated"]).await;
+    eventually("the lost segment is purged", TIMEOUT, || async {
+        // The member closes the file once the purge is durable.
+        let descriptors = fs::read_dir(format!("/proc/{}/fd", member.process_id().unwrap()));
+        let targets = descriptors.unwrap().flatten().flat_map(|entry| fs::read_link(entry.path()));
+        let targets: Vec<_> = targets.map(|target| target.display().to_string()).collect();
+        ensure(!targets.iter().any(|target| target.contains("01.seg")), targets.join(" "))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_members_survive_the_loss_of_all_their_logs() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        put_keys(&cluster.members[0], 0..20).await;
+        let scripts = ["rm member/raft/*.seg", "truncate -s 0 member/raft/*", "rm -r member/raft"];
+        for (member, script) in cluster.members.iter().zip(scripts) {
+            shell(member, script);
+        }
+        put_keys(&cluster.members[0], 20..40).await;
+        for member in &cluster.members {
+            wait_until_first_segment_is_replaced(member).await;
+        }
+        put_keys(&cluster.members[0], 40..60).await;
+
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.restart_all().await;
+        for member in &cluster.members {
+            assert_has_keys(member, 60).await;
+            member.assert_log_is_clean();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_single_member_survives_the_loss_of_its_log() {
+    with_test_timeout(async {
+        for engine in ["--engine=rocksdb", "--engine=memory"] {
+            let mut member = MemberBuilder::new(Binary::MetaStore).flag(engine).start().await;
+            put_keys(&member, 0..20).await;
+            shell(&member, "truncate -s 0 member/raft/*.seg");
+            wait_until_first_segment_is_replaced(&member).await;
+
+            member.kill();
+            member.restart().await;
+            assert_has_keys(&member, 20).await;
+            member.assert_log_is_clean();
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "waits two minutes for the flush"]
+async fn a_quiet_store_is_flushed() {
+    metastore_tests::with_test_timeout(Duration::from_secs(300), async {
+        let mut member = Member::start(Binary::MetaStore).await;
+        put_keys(&member, 0..20).await;
+        let store = member.data_dir().join("member/store");
+        let manifest_bytes = || files(&store, "MANIFEST").pop().unwrap().metadata().unwrap().len();
+        let before = manifest_bytes();
+        eventually("the store is flushed", Duration::from_secs(150), || async {
+            ensure(manifest_bytes() > before, before)
+        })
+        .await;
+
+        member.kill();
+        shell(&member, "rm -r member/raft");
+        member.add_flag("--force-new-cluster");
+        member.restart().await;
+        assert_has_keys(&member, 20).await;
     })
     .await;
 }

@@ -501,6 +501,12 @@ impl Consensus {
         self.inner.log.verify(throttle)
     }
 
+    /// Returns the path of a log file that was deleted or truncated since the last call. The node
+    /// then replaces the file's entries with a snapshot, once they are applied. Blocks.
+    pub fn abandon_lost_segments(&self) -> Option<std::path::PathBuf> {
+        self.inner.log.abandon_lost_segments()
+    }
+
     /// Whether this node runs in a simulation, that is, [`ConsensusOptions::random_seed`] is set.
     pub fn is_simulated(&self) -> bool {
         self.inner.options.random_seed.is_some()

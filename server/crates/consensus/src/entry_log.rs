@@ -1,6 +1,7 @@
 //! The interface to the Raft log.
 
 use std::io;
+use std::path::PathBuf;
 
 use metastore_proto::LogIndex;
 use metastore_raft_log::{Completion, LogEntry, LogError, LogPosition, LogState, RaftLog};
@@ -32,6 +33,10 @@ pub trait EntryLog: Send + Sync + 'static {
     /// `InvalidData` if the log is corrupt and needs a repair. After other I/O errors, retry later.
     fn verify(&self, _throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         Ok(())
+    }
+    /// See [`RaftLog::abandon_lost_segments`].
+    fn abandon_lost_segments(&self) -> Option<PathBuf> {
+        None
     }
     /// Whether reading this entry needs disk I/O.
     fn is_only_on_disk(&self, _index: LogIndex) -> bool {
@@ -85,6 +90,10 @@ impl EntryLog for RaftLog {
 
     fn verify(&self, throttle: &mut dyn FnMut(usize)) -> io::Result<()> {
         self.verify(throttle).map_err(read_error)
+    }
+
+    fn abandon_lost_segments(&self) -> Option<PathBuf> {
+        self.abandon_lost_segments()
     }
 
     fn is_only_on_disk(&self, index: LogIndex) -> bool {

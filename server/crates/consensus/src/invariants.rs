@@ -227,6 +227,10 @@ impl EntryLog for Invariants {
         self.log.verify(throttle).inspect_err(|error| self.report_corruption(error))
     }
 
+    fn abandon_lost_segments(&self) -> Option<PathBuf> {
+        self.log.abandon_lost_segments()
+    }
+
     fn is_only_on_disk(&self, index: LogIndex) -> bool {
         self.log.is_only_on_disk(index)
     }

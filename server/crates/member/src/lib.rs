@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod corruption;
 mod defragment;
 mod disk;
+mod durability;
 mod log_observer;
 pub mod metrics;
 pub mod peers;

@@ -24,7 +24,7 @@ use metastore_telemetry::recent::event;
 use metastore_watch::Hub;
 
 use crate::cluster::{changes, versions};
-use crate::{Member, corruption, defragment, recent, scrub};
+use crate::{Member, corruption, defragment, durability, recent, scrub};
 
 /// How often the leader checks for expired leases, as in etcd.
 const LEASE_TICK: Duration = Duration::from_millis(500);
@@ -55,6 +55,8 @@ pub fn start(member: &Arc<Member>, bootstrap: Option<Bootstrap>) {
         recent::sample_periodically(clone_member()).boxed(),
         defragment_at_start(clone_member()).boxed(),
         defragment::replace_oversized_snapshots(clone_member()).boxed(),
+        durability::flush_periodically(clone_member()).boxed(),
+        durability::monitor_log_files(clone_member()).boxed(),
         scrub::run(clone_member()).boxed(),
         scrub::clean_up_after_repair(clone_member()).boxed(),
         corruption::check_self_periodically(clone_member()).boxed(),

@@ -1,5 +1,6 @@
 //! Creates, recycles and removes segment files.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -106,9 +107,27 @@ impl LogDirectory {
     }
 
     fn spare_has_length(&self, spare: &Path, bytes: u64) -> Result<bool, LogError> {
-        let file = self.disk.open(spare).map_err(LogError::io("open", spare))?;
-        let length = file.length().map_err(LogError::io("get the length of", spare))?;
-        Ok(length == bytes)
+        match self.disk.file_length(spare) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            length => Ok(length.map_err(LogError::io("get the length of", spare))? == bytes),
+        }
+    }
+
+    /// Whether another process has deleted or truncated the file of an open segment.
+    pub fn has_lost(&self, segment: &Segment) -> bool {
+        match self.disk.file_length(&segment.path) {
+            Ok(length) => length < segment.bytes,
+            // Other errors prove nothing. A write or a scrub reports them if they persist.
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Creates the log's directory again if it was deleted. Fails if its parent is gone too.
+    pub fn recreate(&self) -> Result<(), LogError> {
+        if let Some(parent) = self.path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+            self.disk.list(parent).map_err(LogError::io("find", parent))?;
+        }
+        self.disk.create_directory(&self.path).map_err(LogError::io("create", &self.path))
     }
 
     /// Removes a segment, or recycles it as the spare.
@@ -118,7 +137,10 @@ impl LogDirectory {
                 .rename(path, &self.file_path(SPARE_NAME))
                 .map_err(LogError::io("recycle", path))
         } else {
-            self.disk.remove(path).map_err(LogError::io("remove", path))
+            match self.disk.remove(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                result => result.map_err(LogError::io("remove", path)),
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! The public handle to the log.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, JoinHandle};
@@ -208,17 +208,46 @@ impl RaftLog {
         }
     }
 
+    /// Checks whether another process has deleted or truncated a segment, and returns its path the
+    /// first time. Call it periodically: writes to such a file succeed, but a restart loses them.
+    ///
+    /// The log then continues in a new segment. It is durable again once it has been purged up to
+    /// [`RaftLog::purge_index_for_size`].
+    pub fn abandon_lost_segments(&self) -> Option<PathBuf> {
+        let Shared { inner, directory, .. } = &*self.handle.shared;
+        let segments: Vec<_> = inner.lock().segments.values().cloned().collect();
+        let lost = segments.into_iter().rfind(|segment| directory.has_lost(segment))?;
+
+        let is_new = {
+            let mut inner = inner.lock();
+            // A purge may have removed the segment in the meantime.
+            inner.segments.get(&lost.sequence)?;
+            inner.lost_segment.replace(lost.sequence) != Some(lost.sequence)
+        };
+
+        let request = Request::AbandonSegments(lost.sequence);
+        self.submit(WriteTiming::Deferred, None, |_, _| Ok((request, 0)));
+        self.write_commit_hints();
+        is_new.then(|| lost.path.clone())
+    }
+
     /// The index up to which the log must be purged for its files to fit in `max_bytes`, or `None` if they already
-    /// fit.
+    /// fit. A [lost segment](RaftLog::abandon_lost_segments) never fits.
     pub fn purge_index_for_size(&self, max_bytes: u64) -> Option<LogIndex> {
         let inner = self.handle.shared.inner.lock();
+        let last_index_in =
+            |sequence: u64| inner.index.first_in(sequence + 1)?.checked_sub(1).map(LogIndex);
+
         let mut bytes = 0;
-        let mut newest_first = inner.segments.iter().rev();
-        let (sequence, _) = newest_first.find(|(_, segment)| {
+        let excess = inner.segments.values().rfind(|segment| {
             bytes += segment.bytes;
             bytes > max_bytes
-        })?;
-        inner.index.first_in(sequence + 1)?.checked_sub(1).map(LogIndex)
+        });
+        let excess = excess.and_then(|segment| last_index_in(segment.sequence));
+
+        let lost = inner.lost_segment.filter(|sequence| inner.segments.contains_key(sequence));
+        let last = inner.state.last.map(|last| last.index);
+        excess.max(lost.and_then(|sequence| last_index_in(sequence).or(last)))
     }
 
     /// Bytes queued for writing. Callers should apply backpressure well before [`LogOptions::queue_bytes_max`].
@@ -563,6 +592,7 @@ fn open_shared_and_writer(
             cache: EntryCache::new(options.cache_bytes),
             index: recovered.index.clone(),
             segments: recovered.segments.clone(),
+            lost_segment: None,
             synced_end: end,
             queue: Vec::new(),
             last_request_seq: 0,

@@ -22,6 +22,8 @@ pub(crate) enum Request {
     Committed(LogPosition),
     Truncate(Option<LogPosition>),
     Purge(LogPosition),
+    /// Stops writing to the segments up to this sequence number, because one of them is lost.
+    AbandonSegments(u64),
     /// Writes nothing. Completes once all earlier requests have completed.
     Barrier,
 }
@@ -65,6 +67,8 @@ pub(crate) struct Inner {
     /// Covers only the entries that have been written.
     pub index: SparseIndex,
     pub segments: BTreeMap<u64, Arc<Segment>>,
+    /// The newest segment whose file was deleted or truncated while the log was open.
+    pub lost_segment: Option<u64>,
     /// How far the segments are synced.
     pub synced_end: SegmentOffset,
     pub queue: Vec<Operation>,

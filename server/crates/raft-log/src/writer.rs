@@ -317,8 +317,22 @@ impl Writer {
                 self.index_changes.push(IndexChange::Purge { first, empties_log });
                 Ok(())
             }
+            Request::AbandonSegments(sequence) => self.abandon_segments(*sequence),
             Request::Barrier => Ok(()),
         }
+    }
+
+    fn abandon_segments(&mut self, sequence: u64) -> Result<(), LogError> {
+        if self.segment.sequence <= sequence {
+            self.flush()?;
+            self.directory.recreate()?;
+            self.start_segment(0)?;
+            // The `end` file may be gone too.
+            let end = (self.segment.sequence, self.offset);
+            self.synced_end = SyncedEnd::open(&self.directory, end)?;
+        }
+        self.must_retire = true;
+        Ok(())
     }
 
     fn put_entry(&mut self, entry: &LogEntry) -> Result<(), LogError> {
@@ -530,7 +544,8 @@ impl Writer {
             let recycle = has_no_readers
                 && !self.spare_ready
                 && self.spare_thread.is_none()
-                && segment.bytes == self.shared.options.segment_bytes;
+                && segment.bytes == self.shared.options.segment_bytes
+                && !self.directory.has_lost(&segment);
             self.directory.retire_segment(&segment.path, recycle)?;
             self.spare_ready |= recycle;
             has_recycled |= recycle;

@@ -1,0 +1,54 @@
+//! Keeps the Raft log from being the only copy of the data, and notices when its files disappear.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use metastore_telemetry::log::Level;
+use metastore_telemetry::recent::event;
+use tokio::task::spawn_blocking;
+
+use crate::Member;
+
+/// How often the store is flushed. On its own, RocksDB flushes only when its memtables are full,
+/// which takes weeks in a quiet cluster.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(120);
+/// How often the member checks that the files of its log still exist.
+const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Flushes the store periodically. Flushing an unchanged store writes nothing.
+pub(crate) async fn flush_periodically(member: Arc<Member>) {
+    while member.options.use_os_threads && member.replication.sleep(FLUSH_INTERVAL).await {
+        // A flush that runs out of space stops the member.
+        if !member.keyspace.space().disk_is_low.load(Ordering::Relaxed) {
+            flush(&member).await;
+        }
+    }
+}
+
+/// Saves the data if another process deletes or truncates a file of the open log.
+pub(crate) async fn monitor_log_files(member: Arc<Member>) {
+    while member.options.use_os_threads && member.replication.sleep(LOG_CHECK_INTERVAL).await {
+        let replication = Arc::clone(&member.replication);
+        let check = spawn_blocking(move || replication.consensus.abandon_lost_segments());
+        let Ok(Some(path)) = check.await else {
+            continue;
+        };
+
+        tracing::error!(
+            file = %path.display(),
+            "a file of the Raft log was deleted or truncated; replacing it with a snapshot. Keep \
+             clean-up jobs away from the data directory"
+        );
+        event(Level::Error, "A file of the Raft log was deleted or truncated".to_owned());
+        // The snapshot has to wait until all entries of the file are committed.
+        flush(&member).await;
+    }
+}
+
+async fn flush(member: &Member) {
+    let engine = member.keyspace.reader().engine();
+    if let Ok(Err(error)) = spawn_blocking(move || engine.flush()).await {
+        tracing::warn!(%error, "cannot flush the store");
+    }
+}
