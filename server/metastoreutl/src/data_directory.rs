@@ -20,10 +20,10 @@ use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_store::{Reader, StoreOptions};
 use prost::Message;
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
+use super::overlay::Overlay;
 use super::print::print_line;
-use super::{Failure, overlay, progress};
+use super::{Failure, progress};
 
 /// A data directory, opened as its member would open it.
 pub(super) struct OpenDirectory {
@@ -32,31 +32,20 @@ pub(super) struct OpenDirectory {
     pub reader: Reader,
     pub applied: AppliedState,
     pub log: RaftLog,
-    /// The temporary copy of a read-only directory. Declared last, so that it outlives the store and the Raft log.
-    _overlay: Option<TempDir>,
+    /// Declared last, so that it outlives the store and the Raft log.
+    _overlay: Option<Overlay>,
 }
 
 impl OpenDirectory {
-    /// Like [`Self::open`], but falls back to a temporary copy if the directory is read-only.
+    /// Like [`Self::open`], but opens a temporary copy, and leaves the original unchanged.
     pub fn open_for_reading(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
-        if overlay::is_read_only(&path.join("member")) {
-            Self::open_overlay(path, wal_directory)
-        } else {
-            Self::open(path, wal_directory)
-        }
-    }
-
-    /// Opens a temporary, writable copy (an overlay) of a data directory, and leaves the original unchanged.
-    pub fn open_overlay(path: &Path, wal_directory: Option<&Path>) -> Result<Self, Failure> {
-        let temporary = TempDir::new()?;
-        tracing::info!(copy = %temporary.path().display(), "the data directory is read-only; opening a temporary copy");
-        overlay::create(&path.join("member"), &temporary.path().join("member"))?;
-        let wal_copy = temporary.path().join("wal");
-        if let Some(directory) = wal_directory {
-            overlay::create(directory, &wal_copy)?;
-        }
-        let opened = Self::open(temporary.path(), wal_directory.and(Some(wal_copy.as_path())))?;
-        Ok(Self { _overlay: Some(temporary), ..opened })
+        let overlay = Overlay::create(path, wal_directory)?;
+        let opened = Self::open(overlay.data_directory(), overlay.wal_directory().as_deref());
+        let opened = opened.map_err(|failure| Failure {
+            text: overlay.with_original_paths(&failure.text),
+            ..failure
+        })?;
+        Ok(Self { _overlay: Some(overlay), ..opened })
     }
 
     /// Opens a data directory. `wal_directory` overrides the location of the Raft log.
@@ -135,7 +124,7 @@ pub(super) fn inspect(path: &Path, wal_directory: Option<&Path>) -> Result<(), F
     let etcd = EtcdDirectory::new(path, wal_directory);
     let summary = if !path.is_dir() {
         progress::spin("Reading the snapshot", || summarize_file(path))?
-    } else if etcd.database().is_file() && identity_file::read(&etcd.member_directory)?.is_none() {
+    } else if etcd.database().is_file() && !identity_file::exists(&etcd.member_directory) {
         progress::spin("Reading the data directory", || summarize_etcd_directory(&etcd))?
     } else {
         summarize_directory(&OpenDirectory::open_for_reading(path, wal_directory)?)?

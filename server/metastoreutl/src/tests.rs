@@ -182,18 +182,6 @@ fn export_to_file(engine: Arc<MemoryEngine>, directory: &Path) -> PathBuf {
     file
 }
 
-#[test]
-fn a_locked_data_directory_can_be_read_through_an_overlay() {
-    let temporary = tempfile::tempdir().expect("a temporary directory");
-    let file = export_to_file(Arc::new(MemoryEngine::new()), temporary.path());
-    let path = temporary.path().join("data");
-    import_member(EngineKind::RocksDb, &file, &path, &new_member());
-    let original = OpenDirectory::open(&path, None).expect("an intact directory");
-    let overlay = OpenDirectory::open_overlay(&path, None).expect("a readable directory");
-    assert!(overlay.applied.position.is_some());
-    assert_eq!(overlay.applied.position, original.applied.position);
-}
-
 /// An undecodable user in the store or the Raft log would prevent the member from restarting.
 #[test]
 fn an_undecodable_user_is_not_imported() {

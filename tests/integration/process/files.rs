@@ -223,3 +223,27 @@ async fn a_quiet_store_is_flushed() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn read_only_commands_write_nothing() {
+    with_test_timeout(async {
+        for engine in ["--engine=rocksdb", "--engine=memory"] {
+            let flags = [engine, "--snapshot-count=15"];
+            let mut member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+            put_keys(&member, 0..20).await;
+            let output = metastoreutl("verify", member.data_dir());
+            assert!(String::from_utf8_lossy(&output.stderr).contains("is locked"), "{output:?}");
+
+            member.kill();
+            // A member would restore this copy.
+            shell(&member, "rm member/identity.json.copy");
+            let before = describe_files(member.data_dir());
+            for command in ["verify", "hashkv", "inspect"] {
+                let output = metastoreutl(command, member.data_dir());
+                assert!(output.status.success(), "{output:?}");
+                assert_eq!(describe_files(member.data_dir()), before, "{command} {engine}");
+            }
+        }
+    })
+    .await;
+}

@@ -52,6 +52,11 @@ fn path(member_directory: &Path) -> PathBuf {
     member_directory.join(FILE_NAME)
 }
 
+/// Whether the directory belongs to a MetaStore member. Unlike [`read`], this never writes.
+pub fn exists(member_directory: &Path) -> bool {
+    metadata_file::exists(&path(member_directory))
+}
+
 /// Reads the identity, or returns `None` for a new data directory.
 ///
 /// # Errors

@@ -39,6 +39,11 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result<T> {
     serde_json::from_value(object)
 }
 
+/// Whether the file or its copy exists.
+pub(crate) fn exists(path: &Path) -> bool {
+    path.exists() || copy_path(path).exists()
+}
+
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
 ///
 /// Must not run concurrently with a write.
