@@ -1,7 +1,5 @@
 //! `verify`: offline integrity checks of a snapshot or a data directory.
 
-use std::collections::BTreeSet;
-use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -9,11 +7,11 @@ use metastore_etcd_files::etcd_members::read_members;
 use metastore_etcd_files::etcd_messages::StoredLease;
 use metastore_etcd_files::format::digest::DigestCheck;
 use metastore_etcd_files::format::{BoltFile, digest};
-use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_proto::internal::{Command, MembershipCommand};
 use metastore_proto::{KeyValue, LogIndex, Term, authpb, peer};
-use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
-use metastore_store::engine::{Direction, RowParts, Table, break_if};
+use metastore_revision_model::{Revision, RevisionRecord};
+use metastore_store::Verified;
+use metastore_store::engine::break_if;
 use prost::Message;
 
 use super::data_directory::OpenDirectory;
@@ -184,9 +182,16 @@ fn decode_entry(payload: &Bytes) -> Result<(), prost::DecodeError> {
 
 fn check_store(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
     check_history(directory, findings)?;
-    let live_key_count = check_latest(directory, findings)?;
-    check_counts(directory, live_key_count, findings)?;
-    check_lease_keys(directory, findings)
+    match metastore_store::verify(&*directory.reader.engine(), &mut |_| {}) {
+        Ok(Verified { keys, attached_keys }) => {
+            let leases = directory.reader.leases()?.len();
+            findings.summary.push(format!("keys: {keys} live"));
+            findings.summary.push(format!("leases: {leases} with {attached_keys} keys"));
+        }
+        Err(error) if error.is_corruption() => findings.problem(error.to_string()),
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 /// Checks that each record's mod revision matches its revision key, and that its predecessor exists or is compacted.
@@ -248,107 +253,4 @@ fn check_record(rev: Revision, tombstone: bool, record: &RevisionRecord, finding
         }
         Ok(_) => {}
     }
-}
-
-/// Checks that every row of the latest-version table matches its history record. Returns the number of live keys.
-fn check_latest(directory: &OpenDirectory, findings: &mut Findings) -> Result<i64, Failure> {
-    let engine = directory.reader.engine();
-    let mut live_key_count = 0;
-    let mut outcome = Ok(());
-    engine.scan_latest(
-        &KeyRange::all(),
-        Direction::Forward,
-        RowParts::Metadata,
-        &mut |key, row| {
-            live_key_count += i64::from(!row.tombstone);
-            let found = match engine.get_revision(row.revision) {
-                Ok(found) => found,
-                Err(error) => {
-                    outcome = Err(error);
-                    return ControlFlow::Break(());
-                }
-            };
-            let escaped_key = key.escape_ascii();
-            match found {
-                _ if row.tombstone => {
-                    findings.problem(format!(
-                        "key {escaped_key} is deleted, but still has a row in the latest-version table"
-                    ));
-                }
-                None => findings.problem(format!(
-                    "key {escaped_key} was last changed at revision {}, whose record is missing",
-                    row.revision
-                )),
-                Some((tombstone, record)) => {
-                    let pair = KeyValue::decode(&record.key_value.0[..]).unwrap_or_default();
-                    if pair.key != key || tombstone != row.tombstone || pair.version != row.version
-                    {
-                        findings.problem(format!(
-                            "key {escaped_key} and the record of revision {} contradict each other",
-                            row.revision
-                        ));
-                    }
-                }
-            }
-            ControlFlow::Continue(())
-        },
-    )?;
-    outcome?;
-    findings.summary.push(format!("keys: {live_key_count} live"));
-    Ok(live_key_count)
-}
-
-fn check_counts(
-    directory: &OpenDirectory,
-    live_key_count: i64,
-    findings: &mut Findings,
-) -> Result<(), Failure> {
-    let count_request = RangeRequest {
-        key: Bytes::from_static(b"\0"),
-        range_end: Bytes::from_static(b"\0"),
-        count_only: true,
-        ..RangeRequest::default()
-    };
-    let stored_count = directory.reader.range(&count_request)?.count;
-    if stored_count != live_key_count {
-        findings.problem(format!(
-            "the stored key count is {stored_count}, but there are {live_key_count} keys"
-        ));
-    }
-    Ok(())
-}
-
-/// Checks that each key in the lease-to-key index exists and has the indexed lease ID, and that the lease exists.
-fn check_lease_keys(directory: &OpenDirectory, findings: &mut Findings) -> Result<(), Failure> {
-    let engine = directory.reader.engine();
-    let leases: BTreeSet<i64> =
-        directory.reader.leases()?.into_iter().map(|lease| lease.id).collect();
-    let mut key_count = 0u64;
-    let mut outcome = Ok(());
-    engine.scan_rows(Table::LeaseKeys, b"", &mut |row, _| {
-        key_count += 1;
-        let Some((id, key)) = row.split_first_chunk::<8>() else {
-            findings.problem("a row of the lease-to-key index is too short".to_owned());
-            return ControlFlow::Continue(());
-        };
-        let id = i64::from_be_bytes(*id);
-        match engine.get_latest(key, RowParts::Metadata) {
-            Ok(Some(latest)) if !latest.tombstone && latest.lease == id => {}
-            Ok(_) => findings.problem(format!(
-                "lease {id:016x} lists key {}, which is not attached to it",
-                key.escape_ascii()
-            )),
-            Err(error) => {
-                outcome = Err(error);
-                return ControlFlow::Break(());
-            }
-        }
-        if !leases.contains(&id) {
-            findings.problem(format!("keys are attached to lease {id:016x}, which is missing"));
-        }
-        ControlFlow::Continue(())
-    })?;
-    outcome?;
-    findings.summary.push(format!("leases: {} with {key_count} keys", leases.len()));
-    Ok(())
 }

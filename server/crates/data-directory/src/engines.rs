@@ -182,8 +182,8 @@ impl EngineDirectory {
         Ok(Arc::new(engine.on_corruption(move |error| health.report_if_corruption(error))))
     }
 
-    /// Verifies every checksum of the snapshot in `directory`, and returns its applied state. Calls `throttle` with the
-    /// size of each read.
+    /// Verifies every checksum of the snapshot in `directory`, and its derived tables. Returns its applied state. Calls
+    /// `throttle` with the size of each read.
     ///
     /// # Errors
     /// [`EngineError::Corrupt`] if a file is damaged or missing: discard the snapshot. [`EngineError::Io`] may be
@@ -197,7 +197,21 @@ impl EngineDirectory {
             EngineKind::RocksDb => metastore_store_rocksdb::verify_checkpoint,
             EngineKind::Memory => MemoryEngine::verify_checkpoint,
         };
-        decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)
+        let applied = decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)?;
+
+        let engine: SharedEngine = match self.kind {
+            EngineKind::RocksDb => Arc::new(RocksDbEngine::open_read_only(directory)?),
+            EngineKind::Memory if directory == self.root.join("incoming") => {
+                Arc::new(MemoryEngine::open_checkpoint(directory)?)
+            }
+            // Loading the snapshot would double the member's memory.
+            EngineKind::Memory => return Ok(applied),
+        };
+        metastore_store::verify(&*engine, throttle).map_err(|error| match error {
+            EngineError::Decode(error) => EngineError::Corrupt(error.to_string()),
+            error => error,
+        })?;
+        Ok(applied)
     }
 
     /// Verifies the files of the live `engine`. Reads a checkpoint of it, to bypass the engine's caches.

@@ -43,6 +43,9 @@ const RECORD_OVERHEAD_BYTES: usize = 160;
 /// A write batch's fixed overhead: its header, the applied position and the store's state.
 const BATCH_OVERHEAD_BYTES: usize = 256;
 
+/// The block cache of a read-only database, which is mostly scanned.
+const READ_ONLY_MEMORY_BYTES: usize = 4 << 20;
+
 /// The first byte of a stored history record for a put.
 const PUT_TAG: u8 = 0;
 /// The first byte of a stored history record for a tombstone.
@@ -59,7 +62,8 @@ const TOMBSTONE_TAG: u8 = 1;
 /// ```
 pub struct RocksDbEngine {
     directory: PathBuf,
-    reclaimer: Reclaimer,
+    /// `None` if the database is read-only.
+    reclaimer: Option<Reclaimer>,
     db: Arc<DB>,
     cache: Cache,
     write_options: WriteOptions,
@@ -115,17 +119,40 @@ impl RocksDbEngine {
     pub fn open(directory: &Path, options: &RocksDbOptions) -> Result<Self, EngineError> {
         let settings = options.to_settings();
         let db = Arc::new(open::open(directory, &settings)?);
-        Ok(Self {
+        let reclaimer = Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?;
+        Ok(Self::new(directory, db, Some(reclaimer), settings.cache, options))
+    }
+
+    /// Opens a checkpoint with a small cache, without modifying its directory. Writes fail.
+    ///
+    /// # Errors
+    /// [`EngineError::Corrupt`] if files or tables are damaged or missing, or another
+    /// [`EngineError`] if the directory cannot be read.
+    pub fn open_read_only(directory: &Path) -> Result<Self, EngineError> {
+        let options = RocksDbOptions { memory_bytes: READ_ONLY_MEMORY_BYTES, ..Default::default() };
+        let settings = options.to_settings();
+        let db = Arc::new(open::open_read_only(directory, &settings)?);
+        Ok(Self::new(directory, db, None, settings.cache, &options))
+    }
+
+    fn new(
+        directory: &Path,
+        db: Arc<DB>,
+        reclaimer: Option<Reclaimer>,
+        cache: Cache,
+        options: &RocksDbOptions,
+    ) -> Self {
+        Self {
             directory: directory.to_owned(),
-            reclaimer: Reclaimer::start(Arc::clone(&db), directory, settings.slack_bytes)?,
+            reclaimer,
             db,
-            cache: settings.cache,
+            cache,
             write_options: write_options(),
             inline_bytes: options.inline_bytes,
             written_bytes: AtomicU64::new(0),
             flushed_bytes: AtomicU64::new(0),
             on_corruption: Box::new(|_| {}),
-        })
+        }
     }
 
     /// Calls `report` whenever an operation finds corruption, before the operation returns the error.
@@ -307,13 +334,15 @@ impl RocksDbEngine {
         };
         // The reclaimer compacts key ranges in which scans skip many entries. Do not report snapshot scans to it,
         // because a compaction cannot remove the entries that a snapshot pins.
-        if !matches!(mode, ScanMode::Snapshot(_)) {
+        if let Some(reclaimer) = &self.reclaimer
+            && !matches!(mode, ScanMode::Snapshot(_))
+        {
             let scanned_range = match (iterator.key(), direction) {
                 (None, _) => (lower, upper),
                 (Some(last), Direction::Forward) => (lower, Some(last)),
                 (Some(last), Direction::Backward) => (last, upper),
             };
-            self.reclaimer.record_scan(family, scanned_range, visited_rows as u64, skipped());
+            reclaimer.record_scan(family, scanned_range, visited_rows as u64, skipped());
         }
         Ok(end)
     }
@@ -539,6 +568,10 @@ impl Engine for RocksDbEngine {
         if batch.is_empty() {
             return Ok(());
         }
+        let Some(reclaimer) = &self.reclaimer else {
+            let directory = self.directory.display();
+            return Err(EngineError::Storage(format!("the database in {directory} is read-only")));
+        };
         let deleted_keys = batch.latest.iter().filter(|(_, row)| row.is_none());
         let deleted_keys = SlowRange::from_deletions(LATEST, deleted_keys.map(|(key, _)| &key[..]));
         let deleted_lease_keys =
@@ -549,17 +582,19 @@ impl Engine for RocksDbEngine {
         );
         let batch = self.to_rocksdb_batch(batch);
         let bytes = batch.size_in_bytes() as u64;
-        self.reclaimer.admit_write(bytes)?;
+        reclaimer.admit_write(bytes)?;
         self.db.write_opt(batch, &self.write_options).map_err(self.map_error("writing"))?;
         self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         for range in deleted_keys.into_iter().chain(deleted_lease_keys) {
-            self.reclaimer.record_deletions(range, Instant::now());
+            reclaimer.record_deletions(range, Instant::now());
         }
         Ok(())
     }
 
     fn set_logical_bytes(&self, bytes: u64) {
-        self.reclaimer.set_logical_bytes(bytes);
+        if let Some(reclaimer) = &self.reclaimer {
+            reclaimer.set_logical_bytes(bytes);
+        }
     }
 
     fn flush(&self) -> Result<(), EngineError> {

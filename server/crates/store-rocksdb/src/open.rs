@@ -122,6 +122,18 @@ pub(crate) fn read_row(
     Ok(row.map(Bytes::from))
 }
 
+/// Opens a database without modifying its directory.
+pub(crate) fn open_read_only(
+    directory: &Path,
+    settings: &RocksDbSettings,
+) -> Result<DB, EngineError> {
+    let map_error = |error| open_error(directory, &error);
+    let mut options = read_only_options();
+    options.set_max_open_files(VERIFY_OPEN_FILES_MAX);
+    let families = settings.column_families().map_err(map_error)?;
+    DB::open_cf_descriptors_read_only(&options, directory, families, false).map_err(map_error)
+}
+
 fn read_only_options() -> Options {
     let mut options = Options::default();
     // Otherwise RocksDB creates a LOG file in the directory.

@@ -808,6 +808,8 @@ impl Applier {
     /// Detaches a key from a lease that does not exist in this store. The stored pair keeps the lease id.
     pub(crate) fn detach(&mut self, key: &[u8], lease: i64) {
         self.change_lease(key, lease, 0);
+        let revision = lease_rows::encode_unattached(self.state.revision + 1);
+        self.overlay.set_row(Table::Meta, lease_rows::UNATTACHED_ROW, Some(revision));
     }
 
     // ---- reads of the current state ---------------------------------------------------------

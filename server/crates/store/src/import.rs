@@ -30,6 +30,10 @@ pub struct Importer {
     /// Changes up to this revision need no row in the history index.
     compact_revision: i64,
     leases: HashSet<i64>,
+    /// How many live keys name a lease that does not exist.
+    unattached_keys: i64,
+    /// The first revision that replaces a version which is still in the input.
+    first_replacement: Option<i64>,
     last_revision: Revision,
     pending_records: Vec<(Revision, bool, EncodedKeyValue)>,
     pending_bytes: usize,
@@ -44,6 +48,8 @@ impl Importer {
             engine,
             compact_revision,
             leases: HashSet::new(),
+            unattached_keys: 0,
+            first_replacement: None,
             last_revision: Revision::NONE,
             pending_records: Vec::new(),
             pending_bytes: 0,
@@ -109,7 +115,9 @@ impl Importer {
                 let before = latest.get(&key).and_then(Option::as_ref);
                 let metadata = before.map(Metadata::from);
                 previous = Metadata::predecessor(metadata, revision.main);
-                if let Some(replaced) = metadata.filter(|before| !before.tombstone)
+                let replaced = metadata.filter(|before| !before.tombstone);
+                self.first_replacement = self.first_replacement.or(replaced.map(|_| revision.main));
+                if let Some(replaced) = replaced
                     && revision.main > self.compact_revision
                 {
                     batch.rows.push((
@@ -118,12 +126,13 @@ impl Importer {
                         Some(history_index::row_value(replaced)),
                     ));
                 }
-                self.change_lease(&mut batch.rows, &key, before, fields.lease);
+                let lease = if tombstone { 0 } else { fields.lease };
+                self.change_lease(&mut batch.rows, &key, before, lease);
                 let row = LatestRow {
                     revision,
                     create_revision: fields.create_revision,
                     version: fields.version,
-                    lease: fields.lease,
+                    lease,
                     previous,
                     tombstone,
                     key_value: (!tombstone).then(|| key_value.clone()),
@@ -158,7 +167,7 @@ impl Importer {
 
     /// Moves `key` from its previous lease to `lease`. Skips attachments to missing leases, as etcd does at startup.
     fn change_lease(
-        &self,
+        &mut self,
         rows: &mut Vec<(Table, Bytes, Option<Bytes>)>,
         key: &[u8],
         before: Option<&LatestRow>,
@@ -170,10 +179,14 @@ impl Importer {
         }
         if self.leases.contains(&from) {
             rows.push((Table::LeaseKeys, lease_rows::attachment_row_key(from, key), None));
+        } else if from != 0 {
+            self.unattached_keys -= 1;
         }
         if self.leases.contains(&lease) {
             let row = lease_rows::attachment_row_key(lease, key);
             rows.push((Table::LeaseKeys, row, Some(Bytes::new())));
+        } else if lease != 0 {
+            self.unattached_keys += 1;
         }
     }
 
@@ -192,11 +205,17 @@ impl Importer {
         }
         self.write_batch()?;
         let state = StoreState { revision, compact_revision, bytes_added: self.bytes_added };
-        let gc_progress =
-            GcProgress { finished_revision: finished_compact_revision, bytes_removed: 0 };
+        // If the input's compaction has left replaced versions behind, collect them again.
+        let collected = self.first_replacement.map_or(i64::MAX, |revision| revision - 1);
+        let finished_revision = finished_compact_revision.min(collected);
+        let gc_progress = GcProgress { finished_revision, bytes_removed: 0 };
         let mut batch = WriteBatch::default();
         batch.rows.push((Table::Meta, STATE_ROW, Some(state.encode())));
         batch.rows.push((Table::Meta, GC_PROGRESS_ROW, Some(gc_progress.encode())));
+        if self.unattached_keys > 0 {
+            let row = lease_rows::encode_unattached(revision);
+            batch.rows.push((Table::Meta, lease_rows::UNATTACHED_ROW, Some(row)));
+        }
         for (fence, count) in scan_blocks(&*self.engine, &KeyRange::all(), Bytes::new())? {
             batch.rows.push((Table::KeyCounts, fence, Some(KeyCounts::encode(count))));
         }

@@ -4,6 +4,12 @@ use bytes::Bytes;
 use metastore_revision_model::RecordError;
 use prost::encoding::{decode_varint, encode_varint};
 
+use crate::engine::{Engine, EngineError, Table};
+
+/// This row of `meta` holds a revision. Keys created up to it may name a lease without being
+/// attached to it, because that lease had expired when they were imported or mirrored.
+pub(crate) const UNATTACHED_ROW: Bytes = Bytes::from_static(b"store/unattached");
+
 /// The format version, stored as the first byte of every `lease` row.
 const FORMAT: u8 = 1;
 
@@ -64,4 +70,25 @@ pub(crate) fn attached_key(row_key: &[u8]) -> Result<&[u8], RecordError> {
         Some(key) if !key.is_empty() => Ok(key),
         _ => Err(RecordError { what: "lease key row", bytes: row_key.len() }),
     }
+}
+
+/// Splits a `lease_keys` row key into the lease ID and the attached key.
+pub(crate) fn decode_attachment(row_key: &[u8]) -> Result<(i64, &[u8]), RecordError> {
+    let key = attached_key(row_key)?;
+    let id = row_key.first_chunk().expect("the key follows the lease ID");
+    Ok((i64::from_be_bytes(*id), key))
+}
+
+/// The value of [`UNATTACHED_ROW`].
+pub(crate) fn encode_unattached(revision: i64) -> Bytes {
+    Bytes::copy_from_slice(&revision.to_be_bytes())
+}
+
+/// Reads [`UNATTACHED_ROW`].
+pub(crate) fn unattached_up_to(engine: &dyn Engine) -> Result<Option<i64>, EngineError> {
+    let Some(stored) = engine.get_row(Table::Meta, &UNATTACHED_ROW)? else {
+        return Ok(None);
+    };
+    let error = RecordError { what: "row for unattached keys", bytes: stored.len() };
+    Ok(Some(i64::from_be_bytes(stored[..].try_into().map_err(|_| error)?)))
 }

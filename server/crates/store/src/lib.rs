@@ -50,6 +50,7 @@ mod snapshot_file;
 mod spill;
 mod txn;
 pub mod validate;
+mod verify;
 mod view;
 
 pub use applier::Applier;
@@ -66,3 +67,4 @@ pub use response::{
     CommandResponse, CommandResult, Committed, LeaseChange, RevisionEvents, StoredEvent,
 };
 pub use shared::StoreOptions;
+pub use verify::{Verified, verify};

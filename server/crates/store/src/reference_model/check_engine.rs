@@ -16,7 +16,7 @@ use super::{KeyDistribution, RandomCommands, ReferenceModel};
 use crate::engine::{Direction, RowParts, SharedEngine, Table, WriteBatch};
 use crate::response::{Committed, RevisionEvents};
 use crate::{Applier, ReadError, Reader};
-use crate::{StoreOptions, encoding, history_index, open};
+use crate::{StoreOptions, encoding, history_index, open, verify};
 
 const BATCH_COMMANDS_MAX: u64 = 6;
 
@@ -41,10 +41,14 @@ pub fn check_engine(engine: SharedEngine, seed: u64, distribution: KeyDistributi
         reader,
         preload_prev_kv: false,
     };
-    for _ in 0..steps {
+    for step in 0..steps {
         run.step();
+        if step % 8 == 0 {
+            verify(&*engine, &mut |_| {}).expect("the store is consistent");
+        }
         if run.random.one_in(30) {
             run.execute_without_commit();
+            verify(&*engine, &mut |_| {}).expect("the store is consistent with spilled deletions");
             let (applier, reader) =
                 open(engine.clone(), options.clone()).expect("the store reopens");
             run.applier = applier;
