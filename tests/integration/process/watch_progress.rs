@@ -1,20 +1,54 @@
 //! Early progress notifications, which are sent without a request when a kube-apiserver is about to need one.
 
+use futures::{StreamExt, stream};
 use metastore_proto::etcdserverpb as pb;
+use metastore_proto::etcdserverpb::watch_request::RequestUnion;
 use metastore_tests::{Binary, Client, Member, MemberBuilder};
 
 use super::with_test_timeout;
 use crate::support::start_watch;
 
-/// Opens a watch on `/pods/`, like kube-apiserver.
-pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse> {
-    let create = pb::WatchCreateRequest {
+fn pods() -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
         key: "/pods/".into(),
         range_end: "/pods0".into(),
         progress_notify: true,
         ..Default::default()
-    };
-    start_watch(client, create).await
+    }
+}
+
+/// Opens a watch on `/pods/` and requests progress once, like kube-apiserver.
+pub(super) async fn watch(client: &Client) -> tonic::Streaming<pb::WatchResponse> {
+    let requests = [
+        RequestUnion::CreateRequest(pods()),
+        RequestUnion::ProgressRequest(pb::WatchProgressRequest {}),
+    ];
+    let requests = requests.map(|request| pb::WatchRequest { request_union: Some(request) });
+    let requests = stream::iter(requests).chain(stream::pending());
+    let mut watch = client.watch.clone().watch(requests).await.unwrap().into_inner();
+    assert!(watch.message().await.unwrap().unwrap().created);
+    assert_eq!(watch.message().await.unwrap().unwrap().watch_id, -1);
+    watch
+}
+
+/// Node's `etcd3` sets `progress_notify` on every watch, but never requests progress.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_that_never_requested_progress_gets_none() {
+    with_test_timeout(async {
+        let member = Member::start(Binary::MetaStore).await;
+        let client = member.client();
+        let mut watch = start_watch(&client, pods()).await;
+        client.put("/nodes/a", "").await.unwrap();
+        client.get("/pods/").await.unwrap();
+
+        // A deferred notification would arrive between the events.
+        for _ in 0..2 {
+            client.put("/pods/a", "").await.unwrap();
+            let response = watch.message().await.unwrap().unwrap();
+            assert_eq!(response.events.len(), 1, "{response:?}");
+        }
+    })
+    .await;
 }
 
 /// A client that reads the prefix that it watches gets a progress notification at or above the revision of the
@@ -31,6 +65,7 @@ async fn reading_a_watched_prefix_triggers_progress() {
             let (_, revision) = client.get("/pods/").await.unwrap();
             let progress = watch.message().await.unwrap().unwrap();
             assert!(progress.events.is_empty());
+            assert_eq!(progress.watch_id, 0, "etcd sends -1 only in response to a request");
             assert!(progress.header.unwrap().revision >= revision);
         }
     })

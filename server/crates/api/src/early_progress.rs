@@ -6,6 +6,8 @@
 //!
 //! Since Kubernetes 1.38, the API server also waits for its cache after a failed transaction, so we also send a
 //! notification after such a transaction.
+//!
+//! [`StreamControl::send_early_progress`] keeps this from changing the protocol for other clients.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -44,7 +46,7 @@ impl EarlyProgress {
         let clients = self.0.read();
         let watches = clients.get(&remote).into_iter().flatten();
         for watch in watches.filter(|watch| is_affected(&watch.key)) {
-            watch.stream.send_unsolicited_progress();
+            watch.stream.send_early_progress(&watch.key);
         }
     }
 

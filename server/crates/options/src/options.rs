@@ -481,7 +481,7 @@ options! {
     enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");
     enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
-    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send the current revision to a client's watches right after that client reads a prefix of the watched keys, or after its transaction on a watched key fails. This makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
+    enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send a watch its progress notification right after its client reads a prefix of the watched keys, or after the client's transaction on a watched key fails. This applies only to watches with progress notifications, on streams that have requested progress before. It makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
     client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is identified by its user name, or by its address if it is not authenticated.")
         .unit("watches").when_empty("0 = no limit");

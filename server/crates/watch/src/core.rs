@@ -44,7 +44,8 @@ pub(crate) const RESPONSE_REVISIONS_MAX: usize = 1000;
 /// per revision to a synced watcher, and clients that read a response after each write rely on that.
 const UNBATCHED_REVISIONS_MAX: usize = 16;
 
-/// A stream with more queued bytes than this gets no periodic progress notifications, since its client is not reading.
+/// A stream with more queued bytes than this gets no periodic or early progress notifications,
+/// since its client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
 
 pub(crate) type StreamId = u64;
@@ -76,6 +77,8 @@ pub(crate) struct Watcher {
     pub(crate) had_events: bool,
     /// The first revision for which this watcher may get a progress notification.
     progress_from: i64,
+    /// The revision for which the last early progress notification was scheduled.
+    early_progress_revision: i64,
     is_batched: bool,
 }
 
@@ -111,6 +114,7 @@ struct StreamState {
     /// Watchers waiting for the queue to drain. May contain stale keys.
     paused_watchers: Vec<WatcherKey>,
     progress_interval: Duration,
+    has_requested_progress: bool,
     is_batched: bool,
 }
 
@@ -134,6 +138,9 @@ pub(crate) struct Core {
     pub(crate) large_chunks: LargeChunks,
     /// Streams with a pending progress request, and the revision that was visible when it arrived.
     progress_requests: Vec<(StreamId, i64)>,
+    /// Watchers with a pending early progress notification, and the revision that it must reach. May
+    /// contain stale keys.
+    early_progress_pending: Vec<(WatcherKey, i64)>,
     progress_due: BinaryHeap<Reverse<(Duration, StreamId)>>,
     now: Duration,
     prev_kv_watchers: usize,
@@ -169,6 +176,7 @@ impl Core {
             next_stream: 0,
             catch_up: CatchUpQueue::default(),
             progress_requests: Vec::new(),
+            early_progress_pending: Vec::new(),
             progress_due: BinaryHeap::new(),
             now: Duration::ZERO,
             prev_kv_watchers: 0,
@@ -200,6 +208,7 @@ impl Core {
                 next_watch_id: 0,
                 paused_watchers: Vec::new(),
                 progress_interval,
+                has_requested_progress: false,
                 is_batched,
             },
         );
@@ -283,6 +292,7 @@ impl Core {
             is_idle: true,
             had_events: false,
             progress_from: if start == 0 { visible_revision } else { start },
+            early_progress_revision: 0,
             is_batched,
         });
         if let Some(stream) = self.streams.get_mut(&stream_id) {
@@ -329,6 +339,10 @@ impl Core {
     /// Handles a progress request. The response waits until the hub has processed the currently visible revision, so
     /// that it is not older than anything the client has read from this member.
     pub(crate) fn request_progress(&mut self, stream: StreamId) {
+        if let Some(state) = self.streams.get_mut(&stream) {
+            state.has_requested_progress = true;
+        }
+
         let visible_revision = self.visible_revision();
         if self.dispatched_revision >= visible_revision {
             self.send_progress(stream);
@@ -337,11 +351,42 @@ impl Core {
         }
     }
 
-    pub(crate) fn send_unsolicited_progress(&mut self, stream: StreamId) {
-        let state = self.streams.get(&stream).into_iter();
-        let mut watchers = state.flat_map(|stream| stream.watchers.values());
-        if watchers.all(|watcher| self.watchers[*watcher].progress_notify) {
-            self.request_progress(stream);
+    /// See [`StreamControl::send_early_progress`](crate::StreamControl::send_early_progress).
+    pub(crate) fn send_early_progress(&mut self, stream: StreamId, key: &[u8]) {
+        let Some(stream) = self.streams.get(&stream).filter(|state| state.has_requested_progress)
+        else {
+            return;
+        };
+
+        let visible_revision = self.visible_revision();
+        for &watcher_key in stream.watchers.values() {
+            let watcher = &mut self.watchers[watcher_key];
+            // At most one notification per revision. Otherwise a client that reads after each watch
+            // response would never stop.
+            if watcher.progress_notify
+                && watcher.early_progress_revision < visible_revision
+                && self.groups[watcher.group].selector.range.start == key
+            {
+                watcher.early_progress_revision = visible_revision;
+                self.early_progress_pending.push((watcher_key, visible_revision));
+            }
+        }
+        self.send_pending_early_progress();
+    }
+
+    /// Sends the early progress notifications whose revision has been dispatched.
+    fn send_pending_early_progress(&mut self) {
+        for (key, revision) in std::mem::take(&mut self.early_progress_pending) {
+            let Some(watcher) = self.watchers.get(key) else {
+                continue;
+            };
+            let stream = &self.streams[&watcher.stream];
+            if revision > self.dispatched_revision {
+                self.early_progress_pending.push((key, revision));
+            } else if self.is_caught_up(watcher) && stream.is_client_reading() {
+                let output = WatchOutput::progress(watcher.watch_id, self.dispatched_revision);
+                stream.queue.push_control(output, &mut self.wakers);
+            }
         }
     }
 
@@ -386,7 +431,7 @@ impl Core {
 
     fn send_periodic_progress(&mut self, stream_id: StreamId) {
         let stream = &self.streams[&stream_id];
-        let is_client_reading = stream.queue.bytes() <= PROGRESS_BACKLOG_BYTES_MAX;
+        let is_client_reading = stream.is_client_reading();
         let mut keys: Vec<WatcherKey> = stream.watchers.values().copied().collect();
         keys.sort_unstable();
         for key in keys {
@@ -564,6 +609,7 @@ impl Core {
     }
 
     fn send_requested_progress(&mut self) {
+        self.send_pending_early_progress();
         if self.progress_requests.is_empty() {
             return;
         }
@@ -839,6 +885,10 @@ impl Core {
 }
 
 impl StreamState {
+    fn is_client_reading(&self) -> bool {
+        self.queue.bytes() <= PROGRESS_BACKLOG_BYTES_MAX
+    }
+
     /// Returns the requested id, or the next free one for 0. `None` if the requested id is in use.
     fn assign_watch_id(&mut self, requested: i64) -> Option<i64> {
         let in_use = |stream: &Self, id| {

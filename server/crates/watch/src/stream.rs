@@ -51,9 +51,14 @@ impl StreamControl {
         self.shared.with_core(|core| core.request_progress(self.id));
     }
 
-    /// Like [`Self::request_progress`], but unsolicited. Does nothing unless all watchers have `progress_notify`.
-    pub fn send_unsolicited_progress(&self) {
-        self.shared.with_core(|core| core.send_unsolicited_progress(self.id));
+    /// Sends their periodic progress notification early to the synced watchers that have
+    /// `progress_notify` and whose range starts at `key`. It carries the watcher's own id, follows
+    /// the events up to the currently visible revision, and is sent once per revision.
+    ///
+    /// Does nothing until the client has sent a progress request on this stream. Other clients do
+    /// not wait for progress, and get exactly what etcd would send.
+    pub fn send_early_progress(&self, key: &[u8]) {
+        self.shared.with_core(|core| core.send_early_progress(self.id, key));
     }
 
     /// Whether both handles belong to the same stream.

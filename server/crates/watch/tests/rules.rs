@@ -390,6 +390,52 @@ fn periodic_progress_does_not_pile_up_for_a_client_that_does_not_read() {
 }
 
 #[test]
+fn early_progress_is_a_periodic_notification_for_streams_that_have_requested_progress() {
+    let mut store = Fixture::new();
+    let mut client = store.client();
+    let control = client.stream.control();
+    let watch_with_progress = |key| WatchCreateRequest { progress_notify: true, ..watch(key) };
+    client.create(&watch("k"));
+    client.create(&watch_with_progress("k"));
+    client.create(&watch_with_progress("x"));
+    control.send_early_progress(b"k");
+    assert_eq!(client.drain(), Vec::<String>::new(), "the client has not requested progress");
+
+    client.stream.request_progress();
+    assert_eq!(client.drain(), ["-1 @1: progress"]);
+    store.put("k", "2");
+    control.send_early_progress(b"k");
+    assert_eq!(client.drain(), Vec::<String>::new(), "progress must not overtake the event");
+    store.run_until_idle();
+    assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)", "1 @2: PUT k=2 (2)", "1 @2: progress"]);
+
+    control.send_early_progress(b"k");
+    assert_eq!(client.drain(), Vec::<String>::new(), "this revision has been reported");
+}
+
+#[test]
+fn early_progress_skips_unsynced_future_and_canceled_watchers() {
+    let mut store = Fixture::new();
+    store.put("k", "2");
+    let mut client = store.client();
+    let control = client.stream.control();
+    let request = WatchCreateRequest { progress_notify: true, ..watch("k") };
+    client.stream.request_progress();
+    client.create(&starting_at(request.clone(), 2));
+    client.create(&starting_at(request, 10));
+    control.send_early_progress(b"k");
+    store.run_until_idle();
+    assert_eq!(client.drain(), ["0 @2: PUT k=2 (2)"]);
+
+    store.put("x", "3");
+    control.send_early_progress(b"k");
+    client.stream.cancel(0);
+    client.drain();
+    store.run_until_idle();
+    assert_eq!(client.drain(), Vec::<String>::new());
+}
+
+#[test]
 fn all_events_of_a_revision_come_in_one_response() {
     let mut store = Fixture::new();
     let mut client = store.client_watching(&watch_prefix(""));

@@ -233,7 +233,12 @@ impl Simulation {
             76..79 => self.cancel(),
             79..82 => {
                 let client = self.random.below(CLIENTS);
-                self.clients[client].client.stream.request_progress();
+                let client = &self.clients[client];
+                let control = client.client.stream.control();
+                for watcher in client.watchers.values() {
+                    control.send_early_progress(&watcher.request.key);
+                }
+                control.request_progress();
             }
             82..94 => {
                 let client = self.random.below(CLIENTS);
@@ -485,6 +490,7 @@ impl Simulation {
             };
             assert!(!notified.is_empty());
             for watcher in notified {
+                assert!(response.watch_id == -1 || watcher.request.progress_notify);
                 assert!(watcher.request.start_revision <= revision);
                 assert!(watcher.fragments.is_empty());
                 let missing = expected_events(&self.expected, watcher, revision).count();
