@@ -77,7 +77,7 @@ test: ## run the tests that need no external tools; SEED=N overrides the random 
 # The object store and upgrade tests are only compiled: `make e2e SUITE=object-stores` and `make e2e SUITE=upgrade` run them.
 .PHONY: test-all
 test-all: test ## also run the tests that need etcd, clients in other languages, a browser or Helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test integration --test charts -- --ignored --skip upgrade::; $(TEST) --test object_stores
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test integration --test charts -- --ignored --skip upgrade:: --skip take_screenshots; $(TEST) --test object_stores
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20

@@ -178,12 +178,12 @@ impl Helm {
         let output = Command::new(root().join("tests/tools/install-kubernetes.sh"))
             .arg("client")
             .output()
-            .ok()?;
+            .expect("the installer runs");
         if !output.status.success() {
-            eprintln!("skipped: install helm with `tests/tools/install-kubernetes.sh client`");
+            metastore_tests::skip("install helm with `tests/tools/install-kubernetes.sh client`");
             return None;
         }
-        let dir = String::from_utf8(output.stdout).ok()?;
+        let dir = String::from_utf8(output.stdout).expect("a path in UTF-8");
         Some(Self(Path::new(dir.trim()).join("helm")))
     }
 

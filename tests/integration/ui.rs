@@ -16,7 +16,9 @@ use metastore_tests::binaries::{accessibility_checker, browser_driver};
 use metastore_tests::cluster::{ClusterOptions, STABLE_LEADER_FLAGS};
 use metastore_tests::member::free_port;
 use metastore_tests::relay::Link;
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, http, scaled_timeout};
+use metastore_tests::{
+    Binary, Cluster, Member, MemberBuilder, eventually, http, scaled_timeout, skip,
+};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,7 +41,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(20);
 async fn run_browser_test(timeout: Duration, test: impl Future<Output = ()>) {
     static BROWSERS: Semaphore = Semaphore::const_new(3);
     if browser_driver().is_none() {
-        return eprintln!("skipped: there is no Chromium, and it cannot be installed");
+        return skip("there is no Chromium, and it cannot be installed");
     }
     let _permit = BROWSERS.acquire().await.unwrap();
     metastore_tests::with_test_timeout(timeout, test).await;
@@ -1540,14 +1542,15 @@ async fn the_ui_is_small_and_loads_views_on_demand() {
     .await;
 }
 
+/// A tool, which `make test-all` does not run.
+///
 /// Set `METASTORE_SCREENSHOT_URL` to a member that backs a Kubernetes control plane and has been up for 15 minutes, so
 /// that the plots are full. The system's fonts should be Inter and JetBrains Mono.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn take_screenshots_for_the_guide() {
     let Ok(address) = std::env::var("METASTORE_SCREENSHOT_URL") else {
-        eprintln!("skipped: METASTORE_SCREENSHOT_URL is not set");
-        return;
+        return skip("METASTORE_SCREENSHOT_URL is not set");
     };
     run_browser_test(TEST_TIMEOUT, async {
         let page =

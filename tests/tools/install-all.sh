@@ -15,4 +15,5 @@ for script in install install-clients install-nginx install-promtool install-str
 done
 ./install-browser.sh || warn_skipped "the web UI is not tested: there is no Chromium"
 ./install-axe.sh
+./install-shells.sh || warn_skipped "the completion scripts are not tested: zsh or fish is missing"
 ./install-kubernetes.sh client || warn_skipped "the charts are not tested: there is no helm"

@@ -92,6 +92,11 @@ pub fn browser_driver() -> Option<PathBuf> {
     DRIVER.get_or_init(install).clone()
 }
 
+/// Returns whether zsh and fish are in `PATH`. `tests/tools/install-shells.sh` installs them if it can.
+pub fn has_shells() -> bool {
+    try_installer("tools/install-shells.sh").is_some()
+}
+
 fn run_installer(script: &str) -> PathBuf {
     try_installer(script).unwrap_or_else(|| panic!("tests/{script} failed: run it to see why"))
 }

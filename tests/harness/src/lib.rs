@@ -13,6 +13,7 @@
 //! * [`load`]: a workload that records a history while faults are injected.
 //! * [`list_append`]: Jepsen's list-append workload and its checker.
 //! * [`http`], [`raw_http`]: HTTP/1.1 clients; [`exposition`]: a parser for Prometheus metrics.
+//! * [`prerequisites`]: skipped tests, and tests that need root.
 //! * [`eventually`]: polls for a condition. Use it instead of sleeping.
 
 pub mod binaries;
@@ -25,6 +26,7 @@ pub mod linearizability;
 pub mod list_append;
 pub mod load;
 pub mod member;
+pub mod prerequisites;
 pub mod raw_http;
 pub mod relay;
 pub mod script;
@@ -37,4 +39,5 @@ pub use client::Client;
 pub use cluster::Cluster;
 pub use member::{Member, MemberBuilder};
 pub use metastore_mutations::{iteration_multiplier, seed, seeds};
+pub use prerequisites::skip;
 pub use wait::{eventually, scaled_timeout, with_test_timeout};

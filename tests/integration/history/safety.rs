@@ -602,17 +602,21 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
 async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
     with_test_timeout(async {
         for (path, status) in [(PV, 3), (PVC, 1)] {
-            let setup = ArchiveFixture::with_shop_namespace().await;
-            let restore_point = setup.store_pvc_and_pv("Delete").await;
-            setup.remove(PVC).await;
-            let arguments = format!("namespace/shop --at={restore_point} --yes --recheck-after=2s");
-            let started = std::time::Instant::now();
-            let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
-            setup.remove(path).await;
-            // Skip the assertions if the machine was so slow that the recheck may have preceded the deletion.
-            if started.elapsed() < Duration::from_secs(2) {
-                undo.finish(status);
-                assert!(!setup.exists(path).await);
+            // On a slow machine, the recheck may precede the deletion. Then start over, with a longer delay.
+            for seconds in (1..).map(|attempt| 2_u64.pow(attempt)) {
+                let setup = ArchiveFixture::with_shop_namespace().await;
+                let restore_point = setup.store_pvc_and_pv("Delete").await;
+                setup.remove(PVC).await;
+                let arguments =
+                    format!("namespace/shop --at={restore_point} --yes --recheck-after={seconds}s");
+                let started = std::time::Instant::now();
+                let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
+                setup.remove(path).await;
+                if started.elapsed() < Duration::from_secs(seconds) {
+                    undo.finish(status);
+                    assert!(!setup.exists(path).await);
+                    break;
+                }
             }
         }
     })

@@ -12,6 +12,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use metastore_tests::http;
+use metastore_tests::prerequisites::{Namespaces, enter_namespaces};
 use metastore_tests::relay::{Link, Relay};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{RwLock, watch};
@@ -224,6 +225,10 @@ async fn a_paused_etcd_member_delays_writes_only_briefly() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
+    assert_listen_url_is_bound().await;
+}
+
+async fn assert_listen_url_is_bound() {
     with_test_timeout(TEST_TIMEOUT, async {
         let etcd_builder = MemberBuilder::new(Binary::Etcd);
         let etcd_url = format!("http://{}", etcd_builder.client_address());
@@ -254,21 +259,16 @@ async fn listen_url_is_bound_despite_unreachable_source_endpoint() {
     .await;
 }
 
-/// Reruns the previous test in a new network namespace with `ip_nonlocal_bind`. With that setting, a successful bind
-/// does not show that an address belongs to this machine.
-#[test]
+/// With `ip_nonlocal_bind`, a successful bind does not show that an address belongs to this machine.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
-fn listen_url_is_bound_with_ip_nonlocal_bind() {
-    let test = "mirror::faults::listen_url_is_bound_despite_unreachable_source_endpoint";
-    let script = "ip link set lo up && echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind && exec \"$@\"";
-    let output = Command::new("unshare")
-        .args(["--map-root-user", "--net", "sh", "-c", script, "sh"])
-        .arg(std::env::current_exe().unwrap())
-        .args(["--ignored", "--exact", test])
-        .output()
-        .unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("1 passed"), "{output:?}");
+async fn listen_url_is_bound_with_ip_nonlocal_bind() {
+    // The namespace has no network, so install etcd first.
+    Binary::Etcd.path();
+    if enter_namespaces(Namespaces::MountAndNetwork) {
+        std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1").unwrap();
+        assert_listen_url_is_bound().await;
+    }
 }
 
 /// How long [`slow_proxy`] pretends to hash its data.

@@ -4,7 +4,8 @@ use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 use metastore_tests::binaries::{metastorectl, server_under_test};
-use metastore_tests::{Member, MemberBuilder};
+use metastore_tests::prerequisites::{Namespaces, enter_namespaces, replace_system_file};
+use metastore_tests::{Member, MemberBuilder, skip};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::process::Command;
@@ -29,6 +30,10 @@ async fn can_put(endpoint: &str, environment: &[(&str, &str)]) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unresponsive_first_address_of_a_host_is_skipped() {
+    if !enter_namespaces(Namespaces::Mount) {
+        return;
+    }
+    replace_system_file("/etc/hosts", "::1 localhost\n127.0.0.1 localhost\n");
     with_test_timeout(async {
         let to_localhost = |address: String| address.replace("127.0.0.1", "localhost");
         let resolve =
@@ -39,8 +44,7 @@ async fn an_unresponsive_first_address_of_a_host_is_skipped() {
             builder.advertise_peer(address)
         });
         if resolve(builders[0].peer_address()).is_ipv4() {
-            eprintln!("SKIPPED: localhost does not resolve to ::1 first");
-            return;
+            return skip("localhost does not resolve to ::1 first");
         }
         let _black_holes = builders.each_ref().map(|builder| {
             [builder.peer_address(), builder.client_address()].map(resolve).map(black_hole)

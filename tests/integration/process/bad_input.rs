@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use metastore_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use metastore_tests::binaries::server_under_test;
-use metastore_tests::{Binary, Member, MemberBuilder, eventually, scaled_timeout};
+use metastore_tests::{Binary, Member, MemberBuilder, eventually, scaled_timeout, skip};
 use prost::Message as _;
 
 use super::{memory_bytes, with_test_timeout};
@@ -335,12 +335,10 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
         let binary = Binary::MetaStore.path();
         let dir = tempfile::tempdir().unwrap();
         // Run without CAP_IPC_LOCK and with a tiny memlock limit.
+        let drop_capability = "setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock --";
+        let prefix = if has_lock_capability() { drop_capability } else { "" };
         let output = Command::new("bash")
-            .args([
-                "-c",
-                "ulimit -l 64; exec setpriv --bounding-set=-ipc_lock --inh-caps=-ipc_lock -- \"$@\"",
-                "bash",
-            ])
+            .args(["-c", &format!("ulimit -l 64; exec {prefix} \"$@\""), "bash"])
             .arg(&binary)
             .arg("--memory-mlock")
             .arg(format!("--data-dir={}", dir.path().display()))
@@ -348,7 +346,7 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
             .unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         if stderr.contains("setpriv:") {
-            eprintln!("partly skipped: this user cannot drop capabilities: {stderr}");
+            skip(&format!("one case needs to drop a capability: {stderr}"));
         } else {
             assert_eq!(output.status.code(), Some(1), "{stderr}");
             assert!(stderr.contains("this process may lock only 65536 bytes"), "{stderr}");
@@ -357,14 +355,14 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
 
         let member = MemberBuilder::new(Binary::MetaStore).start().await;
         assert_eq!(memory_bytes(&member, "VmLck:"), 0);
-        let mut member = MemberBuilder::new(Binary::MetaStore)
-            .flag("--memory-mlock")
-            .spawn();
+        let mut member = MemberBuilder::new(Binary::MetaStore).flag("--memory-mlock").spawn();
         if !may_lock_memory() {
             let timeout = Duration::from_secs(10);
-            let status = member.wait_for_exit("the member lacks permission to lock its memory", timeout).await;
+            let status = member
+                .wait_for_exit("the member lacks permission to lock its memory", timeout)
+                .await;
             assert_eq!(status.code(), Some(1));
-            return;
+            return skip("the last case needs root or `ulimit -l unlimited`");
         }
         member.ready().await;
         member.client().put("a", "1").await.unwrap();
@@ -377,7 +375,10 @@ async fn memory_mlock_locks_memory_or_fails_startup() {
 /// Returns whether this process and its children may lock unlimited memory.
 fn may_lock_memory() -> bool {
     use rustix::process::{Resource, getrlimit};
+    getrlimit(Resource::Memlock).current.is_none() || has_lock_capability()
+}
+
+fn has_lock_capability() -> bool {
     use rustix::thread::{CapabilitySet, capabilities};
-    getrlimit(Resource::Memlock).current.is_none()
-        || capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK))
+    capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::IPC_LOCK))
 }

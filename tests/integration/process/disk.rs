@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::{self, server_under_test};
+use metastore_tests::prerequisites::{Namespaces, enter_namespaces};
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
 use super::self_healing::files;
@@ -213,23 +214,20 @@ async fn an_unwritable_data_directory_is_rejected() {
     .await;
 }
 
-/// A size-limited tmpfs. Mounting it requires root.
+/// A size-limited tmpfs.
 pub(crate) struct SmallDisk(tempfile::TempDir);
 
 impl SmallDisk {
+    /// Returns `None` if the caller must return: see [`enter_namespaces`].
     pub(crate) fn mount(options: &str) -> Option<Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let mount_status = Command::new("mount")
-            .args(["-t", "tmpfs", "-o", options, "tmpfs"])
-            .arg(dir.path())
-            .status();
-        if mount_status.is_ok_and(|status| status.success()) {
-            return Some(Self(dir));
+        if !enter_namespaces(Namespaces::Mount) {
+            return None;
         }
-        eprintln!(
-            "SKIPPED: cannot mount a tmpfs here (needs root): skipping the case with mount options {options}"
-        );
-        None
+        let dir = tempfile::tempdir().unwrap();
+        let mut mount = Command::new("mount");
+        let output = mount.args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(dir.path()).output();
+        assert!(output.as_ref().is_ok_and(|output| output.status.success()), "{output:?}");
+        Some(Self(dir))
     }
 
     pub(crate) fn dir(&self) -> &Path {
@@ -238,7 +236,8 @@ impl SmallDisk {
 
     fn remount(&self, options: &str) {
         let result = Command::new("mount")
-            .args(["-o", &format!("remount,{options}")])
+            // In a user namespace, the current options include a user ID that is not valid there.
+            .args(["--options-mode=ignore", "-o", &format!("remount,{options}")])
             .arg(self.dir())
             .status();
         assert!(result.is_ok_and(|status| status.success()), "remount with {options}");

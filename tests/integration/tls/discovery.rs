@@ -1,12 +1,14 @@
 //! Cluster bootstrap by discovery: through another etcd, and through DNS SRV records.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use metastore_proto::etcdserverpb::RangeRequest;
 use metastore_tests::binaries::{metastorectl, server_under_test, tool};
 use metastore_tests::member::free_port;
+use metastore_tests::prerequisites::{Namespaces, enter_namespaces, replace_system_file};
 use metastore_tests::{Binary, Client, Member, MemberBuilder, eventually};
 
 use crate::support::{KillOnDrop, start_members, wait_for_value};
@@ -133,22 +135,14 @@ fn serve_dns(socket: &std::net::UdpSocket, services: &Services) {
 #[tokio::test]
 #[ignore = "needs external tools"]
 async fn cluster_bootstraps_with_dns_discovery() {
-    // This requires root, both for a mount namespace with its own resolv.conf and for binding port 53.
-    let may_mount = std::process::Command::new("unshare")
-        .args(["-m", "true"])
-        .output()
-        .is_ok_and(|output| output.status.success());
-    let Ok(socket) = std::net::UdpSocket::bind(NAME_SERVER) else {
-        eprintln!("skipped: cannot bind {NAME_SERVER}");
-        return;
-    };
-    if !may_mount {
-        eprintln!("skipped: this user cannot create a mount namespace");
+    // The namespace has no network, so install the tools first.
+    let etcdctl = tool("etcdctl");
+    if !enter_namespaces(Namespaces::MountAndNetwork) {
         return;
     }
-    let dir = tempfile::tempdir().unwrap();
-    let resolv_conf = dir.path().join("resolv.conf");
-    std::fs::write(&resolv_conf, "nameserver 127.0.0.77\n").unwrap();
+    let socket = std::net::UdpSocket::bind(NAME_SERVER).unwrap();
+    replace_system_file("/etc/resolv.conf", "nameserver 127.0.0.77\n");
+
     let builders = ["a", "b"].map(|name| MemberBuilder::new(server_under_test()).name(name));
     let port_of = |address: String| address.rsplit_once(':').unwrap().1.to_owned();
     let port = |builder: &MemberBuilder| port_of(builder.peer_address());
@@ -164,15 +158,6 @@ async fn cluster_bootstraps_with_dns_discovery() {
         ),
     ]);
     std::thread::spawn(move || serve_dns(&socket, &services));
-    let with_resolver = |binary: &Path| {
-        let mut command = std::process::Command::new("unshare");
-        command
-            .args(["-m", "bash", "-c"])
-            .arg("mount --bind \"$0\" /etc/resolv.conf && exec \"$@\"")
-            .arg(&resolv_conf)
-            .arg(binary);
-        command
-    };
 
     let mut processes = Vec::new();
     for builder in &builders {
@@ -185,7 +170,7 @@ async fn cluster_bootstraps_with_dns_discovery() {
                 host(builder),
                 port(builder)
             ));
-        let child = with_resolver(&server_under_test().path())
+        let child = Command::new(server_under_test().path())
             .args(builder.command_line())
             .stdout(std::process::Stdio::null())
             .stderr(std::process::Stdio::null())
@@ -206,15 +191,15 @@ async fn cluster_bootstraps_with_dns_discovery() {
     let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
     names.sort_unstable();
     assert_eq!(names, ["a", "b"]);
-    assert_client_dns_discovery(&with_resolver).await;
+    assert_client_dns_discovery(etcdctl).await;
 }
 
 /// Checks `--discovery-srv` in etcdctl, metastorectl and the `gateway` and `grpc-proxy` subcommands.
-async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::process::Command) {
+async fn assert_client_dns_discovery(etcdctl: PathBuf) {
     let srv_flags = [format!("--discovery-srv={DOMAIN}"), "--discovery-srv-name=named".to_owned()];
-    for binary in [tool("etcdctl"), metastorectl()] {
+    for binary in [etcdctl, metastorectl()] {
         let run_cli = |flags: &[&str]| {
-            let output = with_resolver(&binary).args(&srv_flags).args(flags).output();
+            let output = Command::new(&binary).args(&srv_flags).args(flags).output();
             output.unwrap()
         };
         let output = run_cli(&["put", "found", "by dns"]);
@@ -235,7 +220,7 @@ async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::proce
             "{binary:?}: {stderr}"
         );
         // A domain without records is an error.
-        let output = with_resolver(&binary)
+        let output = Command::new(&binary)
             .args(["--discovery-srv=nowhere.test", "get", "found"])
             .output()
             .unwrap();
@@ -246,7 +231,7 @@ async fn assert_client_dns_discovery(with_resolver: &dyn Fn(&Path) -> std::proce
     for command in ["gateway", "grpc-proxy"] {
         for binary in [Binary::Etcd, server_under_test()] {
             let listen_address = format!("127.0.0.1:{}", free_port());
-            let child = with_resolver(&binary.path())
+            let child = Command::new(binary.path())
                 .args([command, "start", "--insecure-discovery"])
                 .args(&srv_flags)
                 .arg(format!("--listen-addr={listen_address}"))

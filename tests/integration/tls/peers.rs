@@ -7,7 +7,7 @@ use std::time::Duration;
 use metastore_proto::etcdserverpb as pb;
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::certificates::{CertPair, TestCa, client_config, request};
-use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually};
+use metastore_tests::{Binary, Cluster, Member, MemberBuilder, eventually, skip};
 
 use super::{Certificates, http_get, wait_for_log};
 use crate::support::{peers, restart_with_flag, start_members};
@@ -152,8 +152,7 @@ async fn a_member_dials_from_its_advertised_address_with_the_feature_gate() {
     // Connecting a UDP socket sends nothing, and reveals the address of the default route.
     let udp_socket = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
     if udp_socket.connect("192.0.2.1:9").is_err() {
-        eprintln!("skipped: this machine has only loopback addresses");
-        return;
+        return skip("this machine has only loopback addresses");
     }
     let address = udp_socket.local_addr().unwrap().ip();
     let peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
