@@ -104,17 +104,5 @@ e2e: ## run an end-to-end suite: SUITE=operator; without SUITE, list the suites
 	@tests/e2e/run.sh "$(SUITE)" $(ARGUMENTS)
 
 .PHONY: bench
-bench: ## benchmark MetaStore against etcd; takes about an hour
-	@tests/bench/run.sh $(ARGUMENTS)
-
-.PHONY: bench-clientv3
-bench-clientv3: ## compare with etcd through its Go client; ARGUMENTS="--nodes 20000" runs the load of a large Kubernetes cluster
-	@tests/bench/clientv3.sh $(ARGUMENTS)
-
-.PHONY: bench-cacher
-bench-cacher: ## compare the latency of gets, lists and conflicting updates through the watch cache of Kubernetes 1.38
-	@tests/bench/cacher.sh $(ARGUMENTS)
-
-.PHONY: bench-degraded
-bench-degraded: ## compare etcd and MetaStore with high latency, slow links and slow disks; takes five minutes
-	@tests/bench/degraded.sh
+bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, degraded or archiver; ARGUMENTS="--nodes 20000"
+	@tests/bench/run.sh $(or $(SUITE),clientv3) $(ARGUMENTS)

@@ -6,16 +6,16 @@
 #   tests/bench/archiver.sh outage     the latency of puts during a ten-minute S3 outage; then the loss of all members
 #   tests/bench/archiver.sh restore    the time to restore 1 GB of Pods, and replay one update per Pod on top of the snapshot
 #
-#   BIN_DIR    directory with metastore, metastorectl, metastoreutl, metastore-history and load [default: built from this tree]
+#   BIN_DIR    directory with metastore, metastorectl, metastoreutl and metastore-history [default: built from this tree]
 #   ROUNDS     repetitions of each workload in `puts` [default: 6]
+#   PODS       number of Pods in `restore` [default: 500000]
 set -euo pipefail
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
-if [ -z "${BIN_DIR:-}" ]; then
-    source .ci/scripts/environment.sh release
-    cargo build --release --package metastore-bench --package metastore-server --package metastorectl --package metastoreutl --package metastore-history
-fi
-PATH=${BIN_DIR:-${CARGO_TARGET_DIR:-$PWD/target}/release}:$PATH
+target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
+[ -n "${BIN_DIR:-}" ] || make build >&2
+PATH=${BIN_DIR:-$target/release}:$PATH
+CGO_ENABLED=0 GOWORK=off "$(tests/tools/go.sh)" build -C tests/bench/clientv3 -buildvcs=false -trimpath -o "$target/clientv3-bench"
 work=${METASTORE_BENCH_DATA:-${XDG_CACHE_HOME:-$HOME/.cache}/metastore/bench-data}/history
 bucket=$work/archive
 export ETCDCTL_ENDPOINTS=127.0.0.1:23891
@@ -49,6 +49,7 @@ start_members() {
     eventually metastorectl endpoint health
 }
 
+load() { "$target/clientv3-bench" load --endpoint "$ETCDCTL_ENDPOINTS" "$@"; }
 revision() { metastorectl get any -w json | jq .header.revision; }
 is_archived() {
     metastore-history status --from="$bucket" -w json | jq -e --argjson revision "$(revision)" '.timelines[-1] | .snapshots > 0 and .revision == $revision'
@@ -65,11 +66,10 @@ start_cluster() {
     start_members 3
     ETCDCTL_ENDPOINTS=127.0.0.1:23891,127.0.0.1:23892,127.0.0.1:23893 metastorectl \
         move-leader "$(metastorectl member list | awk -F', ' '$3 == 1 { print $1 }')" >/dev/null
-    load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 100 >/dev/null
+    load --fill 100
 }
-put() { load put --endpoints "$ETCDCTL_ENDPOINTS" --warm-up 0 "$@"; }
 # An archiver reads all keys into its cache at startup.
-is_cache_loaded() { put --rate 100 --seconds 1 && grep 'previous values' "$work/archiver.log"; }
+is_cache_loaded() { load --rate 100 --duration 1s && grep 'previous values' "$work/archiver.log"; }
 # Prints the CPU time of each member so far.
 cpu_ticks() { for member in "${member_pids[@]}"; do awk '{ print $14 + $15 }' "/proc/$member/stat"; done | jq --slurp --compact-output .; }
 
@@ -88,7 +88,7 @@ measure_overhead() {
         ETCDCTL_ENDPOINTS=127.0.0.1:2389$((watched + 1)) start_archiver --interval=1s --cache-bytes="$cache_bytes"
         eventually is_cache_loaded
         before=$(cpu_ticks)
-        put --seconds 10 "$@" >/dev/null
+        load --duration 10s "$@" >/dev/null
         echo "[$before, $(cpu_ticks)]" | jq --argjson watched "$watched" 'transpose | map(.[1] - .[0]) |
             (.[$watched] - .[3 - $watched]) as $extra | $extra / (add - $extra) * 1000 | round / 10'
         eventually is_archived
@@ -122,7 +122,7 @@ outage() {
     # run_puts COUNT TEXT: runs COUNT minutes of puts, and compacts after each minute.
     run_puts() {
         for minute in $(seq "$1"); do
-            put --rate 500 --seconds 60 | jq --raw-output --arg text "$2, minute $minute" '"\($text): p99 \(.p99_us) µs, \(.errors) errors"'
+            load --rate 500 --duration 1m | jq --raw-output --arg text "$2, minute $minute" '"\($text): p99 \(.p99_us) µs"'
             metastorectl compaction $(($(revision) - 1000)) >/dev/null
         done
     }
@@ -136,7 +136,7 @@ outage() {
     eventually is_archived
     metastore-history status --from="$bucket" --verify
 
-    put --rate 500 --seconds 60 >/dev/null 2>&1 &
+    load --rate 500 --duration 1m >/dev/null 2>&1 &
     sleep $((10 + RANDOM % 5))
     last_revision=$(revision)
     kill -KILL "$archiver" "${member_pids[@]}"
@@ -149,7 +149,7 @@ outage() {
 restore() {
     local restore_point start
     start_members 1
-    write_pods() { load fill --endpoints "$ETCDCTL_ENDPOINTS" --batch 10 --objects protobuf --keys 500000 >/dev/null; }
+    write_pods() { load --fill 10 --pods --keys "${PODS:-500000}"; }
     write_pods
     start_archiver --interval=1s
     write_pods

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# `make bench-clientv3`: compares MetaStore with etcd through etcd's Go client. Run it on an idle machine.
+# `make bench`: compares MetaStore with etcd through etcd's Go client. Run it on an idle machine.
 #
 #   tests/bench/clientv3.sh                                all workloads, three times
 #   tests/bench/clientv3.sh --etcd= --memory-limit 128     only MetaStore, in a cgroup

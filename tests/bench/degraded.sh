@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the table of `make bench-degraded`: etcd and MetaStore under high latency, low bandwidth, slow disks and
+# Prints the table of `make bench SUITE=degraded`: etcd and MetaStore under high latency, low bandwidth, slow disks and
 # pauses. The tests in tests/integration/degraded.rs print each measurement as they take it. A missing
 # value means that the test did not get that far. Takes five minutes, and needs an otherwise idle machine.
 set -euo pipefail

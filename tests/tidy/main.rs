@@ -26,7 +26,7 @@ fn root() -> PathBuf {
 
 /// Returns all files under `dir`, relative to the root. Skips build output, installed packages and hidden directories.
 fn files_under(dir: &str) -> Vec<PathBuf> {
-    const SKIPPED_DIRS: &[&str] = &["target", "node_modules", "bench-results"];
+    const SKIPPED_DIRS: &[&str] = &["target", "node_modules"];
     let mut found = Vec::new();
     let mut dirs = vec![root().join(dir)];
     while let Some(dir) = dirs.pop() {
@@ -132,8 +132,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "operator",
         "proto revision-model certificates object-stores operator-api operator-core operator-resources",
     ),
-    // The benchmark treats the server as a black box.
-    ("bench", "proto"),
     ("mutations", ""),
 ];
 

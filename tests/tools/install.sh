@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the tools for the black-box tests into the cache directory: etcd, etcdctl, etcdutl and `benchmark` from their
+# Builds the tools for the black-box tests into the cache directory: etcd, etcdctl and etcdutl from their
 # public Go modules, our clientv3-check (tests/integration/go), and the Go example (examples/go). Prints their directory on the
 # last line. Checkouts with different Go sources get separate directories, but share the etcd binaries.
 #
@@ -9,9 +9,6 @@
 set -euo pipefail
 
 ETCD_VERSION=3.7.5
-# The module proxy does not serve 3.7.5 of the module with `tools/benchmark`. That tool only uses the v3 API, so an
-# older version works just as well.
-BENCHMARK_VERSION=3.6.8
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/etcd-$ETCD_VERSION
@@ -72,43 +69,23 @@ tool (
 )
 MODULE
 
-benchmark_module=$cache/benchmark-module
-mkdir -p "$benchmark_module"
-cat >"$benchmark_module/go.mod" <<MODULE
-module metastore-benchmark
-
-go 1.24.0
-
-require (
-	go.etcd.io/etcd/api/v3 v$BENCHMARK_VERSION
-	go.etcd.io/etcd/client/pkg/v3 v$BENCHMARK_VERSION
-	go.etcd.io/etcd/client/v3 v$BENCHMARK_VERSION
-	go.etcd.io/etcd/pkg/v3 v$BENCHMARK_VERSION
-	go.etcd.io/etcd/server/v3 v$BENCHMARK_VERSION
-	go.etcd.io/etcd/v3 v$BENCHMARK_VERSION
-)
-
-tool go.etcd.io/etcd/v3/tools/benchmark
-MODULE
-
 [[ -x $bin/etcd ]] || build "$etcd_module" "$bin/etcd" go.etcd.io/etcd/server/v3
 [[ -x $bin/etcdctl ]] || build "$etcd_module" "$bin/etcdctl" go.etcd.io/etcd/etcdctl/v3
 [[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
 # The dependencies of our Go programs are pinned in the source tree, which a test run must not modify.
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .
-[[ -x $bin/benchmark ]] || build "$benchmark_module" "$bin/benchmark" go.etcd.io/etcd/v3/tools/benchmark
 
 # Avoid a pipe: grep exits after the first line, and etcd would then fail to write the rest.
 grep -q "etcd Version: $ETCD_VERSION" <<<"$("$bin/etcd" --version)" || {
   say "the etcd that was built is not $ETCD_VERSION"
   exit 1
 }
-for binary in etcd etcdctl etcdutl benchmark; do
+for binary in etcd etcdctl etcdutl; do
   ln -sfn "../bin/$binary" "$install_dir/$binary"
 done
 touch "$install_dir/.installed"
 # Remove installations that were built from other Go sources and are older than two weeks.
 find "$cache" -maxdepth 1 -name 'tests-*' ! -path "$install_dir" -mtime +14 -exec rm -rf {} +
-say "installed etcd, etcdctl, etcdutl $ETCD_VERSION, benchmark $BENCHMARK_VERSION and clientv3-check into $install_dir"
+say "installed etcd, etcdctl, etcdutl $ETCD_VERSION and clientv3-check into $install_dir"
 echo "$install_dir"

@@ -1,5 +1,6 @@
 // clientv3-bench compares MetaStore with etcd through etcd's Go client. tests/bench/clientv3.sh builds and runs it.
-// It also drives the endurance test, for tests/e2e/endurance/run.sh.
+// It also drives the endurance test, for tests/e2e/endurance/run.sh, and its command `load` writes
+// to a running member, for tests/bench/archiver.sh.
 package main
 
 import (
@@ -45,6 +46,11 @@ type server struct {
 
 func main() {
 	log.SetFlags(log.Ltime)
+	if len(os.Args) > 1 && os.Args[1] == "load" {
+		runLoad(os.Args[2:])
+		return
+	}
+
 	flag.Parse()
 	servers := slices.DeleteFunc([]server{
 		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap"},

@@ -44,7 +44,7 @@ pub fn server_under_test() -> Binary {
     }
 }
 
-/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, benchmark or clientv3-check.
+/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, go-example or clientv3-check.
 /// Installs the tools on first use.
 pub fn tool(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
