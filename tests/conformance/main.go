@@ -1,5 +1,6 @@
 // Command conformance builds the test suites of etcd and kube-apiserver, runs them against a server binary, and compares the
-// outcomes with expectations.txt. See README.md.
+// outcomes with expectations.txt. It also runs the suites of client libraries against that server and
+// etcd, and compares the two. See README.md.
 package main
 
 import (
@@ -44,7 +45,7 @@ var suites = []suite{
 
 var (
 	server       = flag.String("server", "", "the server binary under test")
-	tools        = flag.String("tools", "", "the directory with etcdctl and etcdutl")
+	tools        = flag.String("tools", "", "the directory with etcd, etcdctl and etcdutl")
 	output       = flag.String("output", "", "the directory for test binaries and logs")
 	suitePattern = flag.String("suites", "", "run only the suites that match this regular expression")
 	testPattern  = flag.String("tests", "", "run only the top-level tests that match this regular expression")
@@ -59,7 +60,15 @@ func main() {
 	flag.Parse()
 	expected := must(parseExpectations(string(must(os.ReadFile("expectations.txt")))))
 	runner := newRunner()
-	tests, problems := selectTests(runner, expected)
+	suiteFilter := must(regexp.Compile(*suitePattern))
+	tests, problems := selectTests(runner, suiteFilter, expected)
+	// A client's tests share one server and depend on their order, so they cannot be selected.
+	clients := slices.DeleteFunc(slices.Clone(clientSuites), func(s clientSuite) bool {
+		return *testPattern != "" || !suiteFilter.MatchString(s.name)
+	})
+	if len(tests)+len(clients) == 0 {
+		log.Fatal("no test matches")
+	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
@@ -75,14 +84,28 @@ func main() {
 			parallel = append(parallel, t)
 		}
 	}
-	log.Printf("running %d tests, %d at once, then %d one by one", len(parallel), *jobs, len(serial))
+	log.Printf("running %d tests, %d at once, then %d one by one, then %d client suites", len(parallel), *jobs, len(serial), len(clients))
 	runAll(ctx, runner, expected, parallel, *jobs)
 	runAll(ctx, runner, expected, serial, 1)
+	var comparisons []comparison
+	for _, s := range clients {
+		if ctx.Err() == nil {
+			comparisons = append(comparisons, runner.compareClient(ctx, s, expected))
+		}
+	}
 	if ctx.Err() != nil {
 		log.Fatal("interrupted")
 	}
 
-	printTable(tests, expected)
+	if len(tests) > 0 {
+		printTable(tests, expected)
+	}
+	if len(comparisons) > 0 {
+		printComparisons(comparisons)
+	}
+	for _, c := range comparisons {
+		problems = append(problems, c.problems...)
+	}
 	for _, t := range tests {
 		problems = append(problems, t.problems...)
 	}
@@ -92,25 +115,29 @@ func main() {
 	}
 }
 
-// selectTests builds the selected suites. It returns their selected tests, and a problem for each test in
+// selectTests builds the selected Go suites. It returns their selected tests, and a problem for each test in
 // expectations.txt that does not exist.
-func selectTests(runner *runner, expected expectations) (tests []*test, problems []string) {
-	suiteFilter, testFilter := must(regexp.Compile(*suitePattern)), must(regexp.Compile(*testPattern))
+func selectTests(runner *runner, suiteFilter *regexp.Regexp, expected expectations) (tests []*test, problems []string) {
+	testFilter := must(regexp.Compile(*testPattern))
 	existingTests, unselectedSuites := map[string]bool{}, map[string]bool{}
+	for _, s := range clientSuites {
+		unselectedSuites[s.name] = true
+	}
 	for _, s := range suites {
 		if !suiteFilter.MatchString(s.name) {
 			unselectedSuites[s.name] = true
 			continue
 		}
-		for _, t := range runner.build(s) {
+		built := runner.build(s)
+		if len(built) == 0 {
+			problems = append(problems, s.name+": has no test")
+		}
+		for _, t := range built {
 			existingTests[t.id()] = true
 			if testFilter.MatchString(t.name) {
 				tests = append(tests, t)
 			}
 		}
-	}
-	if len(tests) == 0 {
-		log.Fatal("no test matches")
 	}
 	for _, id := range expected.ids {
 		if parts := strings.Split(id, "/"); !unselectedSuites[parts[0]] && !existingTests[parts[0]+"/"+parts[1]] {

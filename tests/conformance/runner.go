@@ -42,14 +42,9 @@ type runner struct {
 }
 
 func newRunner() *runner {
-	var sampleConfig struct{ Dir string }
-	check(json.Unmarshal([]byte(goOutput(os.TempDir(), "mod", "download", "-json", sampleModule)), &sampleConfig))
 	r := &runner{
 		bin:              filepath.Join(*output, "bin"),
 		results:          filepath.Join(*output, "results"),
-		test2json:        goOutput(etcdModule, "tool", "-n", "test2json"),
-		fixtures:         filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures"),
-		sampleConfig:     filepath.Join(sampleConfig.Dir, "etcd.conf.yml.sample"),
 		isolationCommand: findIsolationCommand(),
 	}
 	if r.isolationCommand == nil {
@@ -83,8 +78,20 @@ func goOutput(directory string, arguments ...string) string {
 
 func (r *runner) binary(s suite) string { return filepath.Join(r.bin, s.name+".test") }
 
+// prepareGo fetches what the Go suites need besides their binaries.
+func (r *runner) prepareGo() {
+	var sample struct{ Dir string }
+	check(json.Unmarshal([]byte(goOutput(os.TempDir(), "mod", "download", "-json", sampleModule)), &sample))
+	r.sampleConfig = filepath.Join(sample.Dir, "etcd.conf.yml.sample")
+	r.fixtures = filepath.Join(goOutput(etcdModule, "list", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3/e2e"), "../fixtures")
+	r.test2json = goOutput(etcdModule, "tool", "-n", "test2json")
+}
+
 // build compiles a suite and lists its tests.
 func (r *runner) build(s suite) (tests []*test) {
+	if r.test2json == "" {
+		r.prepareGo()
+	}
 	log.Printf("building %s", s.name)
 	goOutput(s.module, "test", "-c", "-tags=e2e", "-vet=off", "-ldflags=-s", "-o", r.binary(s), s.pkg)
 	source := goOutput(s.module, "list", "-f", "{{.Dir}}", s.pkg)
