@@ -71,13 +71,13 @@ format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a 
 ##@ Test (see tests/README.md)
 
 .PHONY: test
-test: ## run the tests that need no external tools; SEED=N overrides the random seeds
+test: ## run the quick tests that need no external tools; SEED=N overrides the random seeds
 	@$(ENVIRONMENT); $(TEST)
 
 # The object store and upgrade tests are only compiled: `make e2e SUITE=object-stores` and `make e2e SUITE=upgrade` run them.
 .PHONY: test-all
-test-all: test ## also run the tests that need etcd, clients in other languages, a browser or Helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --test integration --test charts -- --ignored --skip upgrade:: --skip take_screenshots; $(TEST) --test object_stores
+test-all: test ## also run the slow tests, and those that need etcd, clients in other languages, a browser or Helm
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip take_screenshots; $(TEST) --test object_stores
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
@@ -85,7 +85,7 @@ soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
 
 .PHONY: simulate
 simulate: ## simulate clusters with fresh seeds: DURATION=10m or SEEDS=2000; SEED=N replays one; PROFILE=dev builds faster
-	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test simulation -- --ignored --nocapture
+	@$(ENVIRONMENT) $(or $(PROFILE),release); cargo test --workspace --profile $(or $(PROFILE),release) --test simulation -- --ignored --nocapture explore
 
 .PHONY: planted-bugs
 planted-bugs: ## plant bugs one at a time, and count the seeds until the simulation finds each: BUGS="forget-the-vote"

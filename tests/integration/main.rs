@@ -1,7 +1,8 @@
 //! Black-box tests of real member processes. Some run third-party clients against both MetaStore and etcd.
 //!
-//! Tests that need external tools are marked `#[ignore]`: `make test` skips them, and `make test-all` runs them. All
-//! tests share one binary, because each additional one would link the whole server again.
+//! Tests that are slow or need external tools are marked `#[ignore]`: `make test` leaves them out, and
+//! `make test-all` runs them. All tests share one binary, because each additional one would link
+//! the whole server again.
 
 mod auth;
 mod clients;

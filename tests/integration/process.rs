@@ -394,6 +394,7 @@ fn memory_bytes(member: &Member, field: &str) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn slow_watchers_use_bounded_memory() {
     const VALUE_BYTES: usize = 100_000;
     const WRITES: usize = 600;

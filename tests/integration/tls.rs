@@ -523,6 +523,7 @@ fn two_free_ports() -> u16 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn check_datascale_reads_metrics_over_mutual_tls() {
     let certificates = Certificates::new();
     let member = certificates.mtls_member().start().await;

@@ -1059,7 +1059,9 @@ fn snapshot_includes_unacknowledged_write(seed: u64) -> Result<String, String> {
 /// Runs the seeds. On failure, panics with the command that replays the first failing one.
 fn check(seeds: impl IntoIterator<Item = u64, IntoIter: Send>, scenario: Scenario) {
     let test = std::thread::current().name().unwrap_or_default().to_owned();
-    let replay = |seed| format!("SEED={seed} cargo test --workspace --test simulation {test}");
+    let replay = |seed| {
+        format!("SEED={seed} cargo test --workspace --test simulation -- --include-ignored {test}")
+    };
     check_with(seeds.into_iter(), scenario, replay);
 }
 
@@ -1115,12 +1117,20 @@ fn explore() {
 
 #[test]
 fn a_cluster_with_faults_stays_linearizable_and_loses_nothing() {
-    check(metastore_tests::seeds(RUNS).with_regressions(REGRESSION_SEEDS), run_scenario);
+    check(metastore_tests::seeds(RUNS), run_scenario);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_seed_that_has_ever_failed_passes() {
+    let replay = |seed| format!("make simulate SEED={seed} PROFILE=dev");
+    check_with(REGRESSION_SEEDS.iter().copied(), run_scenario, replay);
 }
 
 /// Compares the trace hashes of two runs with the same seed. The trace covers every peer message, fault, applied entry,
 /// operation and watch response, with timestamps.
 #[test]
+#[ignore = "slow"]
 fn a_seed_replays_exactly() {
     let scenario: Scenario = |seed| Simulation::new(seed, RANDOM_FAULTS).run();
     let rocksdb_seed = metastore_tests::seed() / ROCKSDB_ONE_IN * ROCKSDB_ONE_IN;
@@ -1134,6 +1144,7 @@ fn a_seed_replays_exactly() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_leadership_transfer_during_a_snapshot_stalls_no_member() {
     check([metastore_tests::seed()], transfers_during_snapshots);
 }
@@ -1148,6 +1159,7 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unacknowledged_write_included_in_a_snapshot_is_not_resent() {
     check([metastore_tests::seed()], snapshot_includes_unacknowledged_write);
 }
@@ -1155,6 +1167,7 @@ fn an_unacknowledged_write_included_in_a_snapshot_is_not_resent() {
 /// Each new member gets a snapshot, because the log was purged. It then becomes leader and sends a snapshot to the next
 /// new member.
 #[test]
+#[ignore = "slow"]
 fn a_cluster_whose_log_was_purged_grows_from_one_member_to_five() {
     check([metastore_tests::seed()], |seed| {
         let mut simulation = Simulation::new(seed, SCALE_UP);

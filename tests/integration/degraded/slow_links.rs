@@ -43,6 +43,7 @@ async fn large_put_completes_over_slow_links() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write() {
     const BYTES_PER_SECOND: u32 = 1_000_000;
     const TIMEOUT: Duration = Duration::from_secs(20);

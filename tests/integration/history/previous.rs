@@ -78,6 +78,7 @@ impl ArchiveFixture {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn archived_prev_kv_matches_a_watch_in_every_cache_state() {
     with_test_timeout(async {
         let seed = metastore_tests::seed();

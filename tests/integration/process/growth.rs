@@ -114,11 +114,13 @@ async fn scale_up_with_leadership_transfers_on_rocksdb() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn scale_up_with_leadership_transfers_in_memory() {
     with_test_timeout(scale_up_to_five("memory")).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_member_votes_as_soon_as_it_is_ready() {
     with_test_timeout(async {
         let flags = ["--strict-reconfig-check=false"];

@@ -18,6 +18,7 @@ async fn put_long_keys(client: &Client, prefix: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn large_deletion_is_watchable_and_durable() {
     with_test_timeout(async {
         let mut cluster =

@@ -10,6 +10,7 @@ const WRITERS: usize = 32;
 
 /// Requests in flight to the leader are resent, and applied exactly once. With etcd they time out.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn writes_through_followers_survive_killing_the_leader() {
     with_test_timeout(async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;

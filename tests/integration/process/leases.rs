@@ -119,6 +119,7 @@ async fn renewed_leases_survive_and_others_expire() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_lock_held_through_a_follower_survives_leader_faults() {
     with_test_timeout(async {
         const TTL: i64 = 4;
@@ -241,6 +242,7 @@ async fn put_many(client: &Client, keys: usize, lease: i64) {
 /// A leader with a long apply backlog rejects a renewal. The follower that forwarded the renewal must not report the
 /// lease as expired.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_follower_does_not_report_a_lease_as_expired_while_the_leader_is_busy() {
     with_test_timeout(async {
         const TTL: i64 = 600;
@@ -274,6 +276,7 @@ async fn a_follower_does_not_report_a_lease_as_expired_while_the_leader_is_busy(
 
 /// Listing a huge number of attached keys must not stall the leader's heartbeats.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn listing_many_lease_keys_causes_no_election() {
     with_test_timeout(async {
         // Sized for a debug build, which is about five times slower than a release build.

@@ -254,6 +254,7 @@ async fn filled_cluster(flags: &[&str]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_damaged_log_heals() {
     with_test_timeout(async {
         let cluster = filled_cluster(&[]).await;
@@ -284,6 +285,7 @@ async fn a_damaged_log_heals() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_damaged_store_heals() {
     with_test_timeout(async {
         let cases: &[Case] = &[
@@ -327,6 +329,7 @@ async fn a_snapshot_install_heals_undetected_corruption_on_a_lagging_member() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn damaged_metadata_heals_without_a_repair() {
     with_test_timeout(async {
         let cases: &[Case] = &[

@@ -89,6 +89,7 @@ async fn fill(client: &Client, bytes: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_snapshot_uses_little_memory_and_does_not_block_writes() {
     with_test_timeout(async {
         let bytes = snapshot_bytes();

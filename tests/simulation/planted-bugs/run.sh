@@ -17,7 +17,7 @@ cd "$work/tree"
 sed -n 's|^+++ b/||p' "$patches"/*.patch | xargs touch
 export CARGO_TARGET_DIR=$work/target
 
-simulate() { SEED=$1 SEEDS=$2 cargo test --workspace --test simulation -- --ignored --nocapture >"$work/$3.log" 2>&1; }
+simulate() { SEED=$1 SEEDS=$2 cargo test --workspace --test simulation -- --ignored --nocapture explore >"$work/$3.log" 2>&1; }
 
 status=0
 failing_seeds=()

@@ -295,6 +295,7 @@ async fn lifecycle_survives_a_crash_after_every_write() {
 /// Samples the writes of each scenario. For each sampled write, replays the scenario and crashes the operator right
 /// after that write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn lifecycle_survives_a_crash_after_any_single_write() {
     let shards = SHARDS.div_ceil(metastore_tests::iteration_multiplier());
     let shard = metastore_tests::seed() % shards;

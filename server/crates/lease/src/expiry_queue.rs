@@ -763,6 +763,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_queue_scales_to_a_million_leases() {
         let mut queue = ExpiryQueue::new(ExpiryOptions::default());
         queue.load((0..1_000_000).map(|id| stored_lease(id, 60 + id % 977)));

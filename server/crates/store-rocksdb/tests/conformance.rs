@@ -167,6 +167,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "slow"]
 fn thousands_of_batches_survive_flushes_compactions_and_a_restart() {
     let (directory, engine) = temporary_engine();
     let last = 10_000;

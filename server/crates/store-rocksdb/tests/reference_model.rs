@@ -24,6 +24,7 @@ fn the_store_agrees_with_the_model_on_few_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_store_agrees_with_the_model_on_many_keys() {
     check(KeyDistribution::Wide, 2, 80);
 }

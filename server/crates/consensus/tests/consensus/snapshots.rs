@@ -155,6 +155,7 @@ async fn a_gap_between_store_and_log_is_rejected() {
 
 /// The kernel's TCP timeouts must not close the connection before the snapshot sender's own timeout expires.
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_connection_survives_a_stalled_receiver() {
     const STALL: Duration = Duration::from_secs(15);
     const BYTES: usize = 64 << 20;
