@@ -241,8 +241,7 @@ pub fn member(
         corrupt_check_interval: config.corrupt_check_time,
         compact_hash_check_interval: if_enabled("CompactHashCheck", config.compact_hash_check_time),
         self_check_enabled: config.corrupt_check_time.is_none()
-            && !gates.is_enabled("CompactHashCheck")
-            && !gates.is_enabled("InitialCorruptCheck"),
+            && !gates.is_enabled("CompactHashCheck"),
         scrub_interval: config.scrub_interval,
         scrub_bytes_per_second: config.scrub_bytes_per_second,
         quarantine_directories: vec![config.member_dir(), log_directory(config)],

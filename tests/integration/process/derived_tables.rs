@@ -89,3 +89,23 @@ async fn a_wrong_value_does_not_spread_by_snapshot() {
     })
     .await;
 }
+
+/// kubeadm enables the check at startup, which skips the peers that are down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_startup_check_does_not_replace_the_periodic_comparison() {
+    with_test_timeout(async {
+        let flags = ["--feature-gates=InitialCorruptCheck=true"];
+        let (mut cluster, index, _) = crate::maintenance::cluster_with_damaged_member(&flags).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+        cluster.members[index].respawn();
+        wait_for_log(&cluster.members[index], &["initial corruption checking passed"]).await;
+
+        // The others would refuse to start if they compared their hashes with this member's.
+        for other in [(index + 1) % 3, (index + 2) % 3] {
+            cluster.members[other].add_flag("--feature-gates=InitialCorruptCheck=false");
+            cluster.members[other].respawn();
+        }
+        wait_for_log(&cluster.members[index], &["detected storage corruption", "Hash"]).await;
+    })
+    .await;
+}

@@ -8,7 +8,7 @@
 //! * on the leader after compactions (`CompactHashCheck`, `--compact-hash-check-time`): the alarm names the members
 //!   that differ from a quorum, or the whole cluster (member 0) if no quorum agrees.
 //!
-//! If none of these is enabled, each member runs a *self-check* instead: it compares its own hash with the other
+//! Unless one of the last two is enabled, each member also runs a *self-check*: it compares its own hash with the other
 //! voters'. A member that differs from a quorum is rebuilt, without an alarm.
 
 use std::collections::BTreeMap;
@@ -379,7 +379,7 @@ fn evaluate_self_check(
     }
 }
 
-/// Runs the self-check, unless one of etcd's checks is enabled.
+/// Runs the self-check, unless one of etcd's periodic checks is enabled.
 pub async fn check_self_periodically(member: Arc<Member>) {
     if !member.options.self_check_enabled || !member.options.use_os_threads {
         return;
