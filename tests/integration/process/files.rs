@@ -247,3 +247,23 @@ async fn read_only_commands_write_nothing() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_run_as_root_leaves_the_files_with_their_owner() {
+    with_test_timeout(async {
+        if !rustix::process::geteuid().is_root() {
+            return metastore_tests::skip("changing the owner of files needs root");
+        }
+        let mut member = Member::start(Binary::MetaStore).await;
+        member.terminate().await;
+        shell(&member, "mkdir outside && touch outside/file && ln -s ../outside member/link");
+        shell(&member, "chown -R 65534:65534 member");
+
+        member.restart().await;
+        put_keys(&member, 0..5).await;
+        member.terminate().await;
+        shell(&member, "! find member ! -user 65534 -o ! -group 65534 | grep .");
+        shell(&member, "! find outside ! -user 0 | grep .");
+    })
+    .await;
+}

@@ -23,4 +23,5 @@ pub mod layout;
 pub mod marker;
 pub mod members;
 mod metadata_file;
+pub mod ownership;
 pub mod repair;
