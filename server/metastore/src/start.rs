@@ -18,7 +18,7 @@ use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::{self as identity_file, Identity};
 use metastore_data_directory::repair::{RepairError, Storage};
-use metastore_data_directory::{layout, marker};
+use metastore_data_directory::{file_system, layout, marker};
 use metastore_etcd_files::etcd_directory::{StartupImportOptions, import_at_start};
 use metastore_etcd_files::placeholders;
 use metastore_gateway::Limits;
@@ -98,6 +98,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     reserve::release_if_needed(&directory);
     // RocksDB's file modes can only be set through the umask. Set it late, so that sockets and logs stay accessible.
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
+    file_system::check(&directory, config.wal_dir.as_deref(), assemble::engine_kind(&config))?;
     let source = crate::mirror::source(&config);
     let identity = resolve_identity(&config, &directory, &sockets, &source, &mut signals);
     let Some(identity) = identity.await? else {

@@ -267,3 +267,32 @@ async fn a_run_as_root_leaves_the_files_with_their_owner() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_system_that_lacks_an_operation_is_rejected_at_startup() {
+    with_test_timeout(async {
+        for (calls, error, operation) in [
+            ("?link,linkat", "EPERM", "hard links"),
+            ("flock", "ENOLCK", "file locks"),
+            ("fsync", "EINVAL", "syncing directories"),
+            ("?rename,?renameat,renameat2", "ENOSYS", "renaming directories"),
+        ] {
+            let directory = tempfile::tempdir().unwrap();
+            let builder = MemberBuilder::new(Binary::MetaStore).data_dir(directory.path());
+            let output = Command::new("timeout")
+                .arg("60")
+                .arg(binaries::strace())
+                .args(["--follow-forks", "--seccomp-bpf", "--quiet=all", "--output=/dev/null"])
+                .args([format!("--trace={calls}"), format!("--inject={calls}:error={error}")])
+                .arg(Binary::MetaStore.path())
+                .args(builder.command_line())
+                .output()
+                .unwrap();
+
+            let log = String::from_utf8_lossy(&output.stderr);
+            assert!(log.contains(&format!("does not support {operation}")), "{log}");
+            assert_eq!(fs::read_dir(directory.path().join("member")).unwrap().count(), 0);
+        }
+    })
+    .await;
+}

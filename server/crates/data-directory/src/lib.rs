@@ -16,6 +16,7 @@
 
 pub mod applied_position;
 pub mod engines;
+pub mod file_system;
 pub mod health;
 pub mod identity;
 pub mod ids;
