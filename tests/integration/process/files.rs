@@ -296,3 +296,32 @@ async fn a_file_system_that_lacks_an_operation_is_rejected_at_startup() {
     })
     .await;
 }
+
+/// Like `rsync -a` without `--delete`, and like a backup program that excludes sockets.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_advice_for_a_repeated_copy_restores_all_keys() {
+    with_test_timeout(async {
+        let flags = ["--snapshot-count=15", "--snapshot-catchup-entries=1"];
+        let mut member = MemberBuilder::new(Binary::MetaStore).flags(&flags).start().await;
+        for keys in [0..20, 20..60] {
+            put_keys(&member, keys).await;
+            member.terminate().await;
+            shell(&member, "mkdir -p copy && tar -c member | tar -x -C copy");
+            member.restart().await;
+        }
+        member.terminate().await;
+
+        let copy = member.builder().clone().data_dir(&member.data_dir().join("copy"));
+        let (_, log) = copy.clone().run_until_exit().await;
+        let [older, newer] = &files(&member.data_dir().join("copy"), "marker-")[..] else {
+            panic!("expected two markers");
+        };
+        assert!(log.contains(&format!("delete all markers except {}", newer.display())), "{log}");
+
+        fs::remove_file(older).unwrap();
+        let member = copy.start().await;
+        assert_has_keys(&member, 60).await;
+        member.assert_log_is_clean();
+    })
+    .await;
+}

@@ -56,10 +56,12 @@ pub fn check_single_store(member_directory: &Path, wal_directory: Option<&Path>)
     if let [first, .., last] = &markers(member_directory)?[..] {
         return Err(io::Error::other(format!(
             "there are two stores, marked by {} and {}: one data directory was copied over another. Move {} away and put one \
-             complete directory in its place",
+             complete directory in its place. If the same member's directory was copied here repeatedly, as rsync does \
+             without --delete, and the last copy was complete and the newest, delete all markers except {} instead",
             first.display(),
             last.display(),
-            member_directory.display()
+            member_directory.display(),
+            last.display()
         )));
     }
     let default_log = member_directory.join(LOG_DIRECTORY);
