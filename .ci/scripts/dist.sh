@@ -16,10 +16,10 @@ as_root() {
 
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 source .ci/scripts/environment.sh "$([ -n "${BIN_DIR:-}" ] && echo dev || echo release)"
-if ! { command -v help2man && command -v jq && command -v dh && command -v pip3; } >/dev/null; then
-    say "installing help2man, jq, debhelper and pip"
+if ! { command -v help2man && command -v jq && command -v dh && command -v pip3 && command -v qemu-x86_64; } >/dev/null; then
+    say "installing help2man, jq, debhelper, pip and QEMU"
     as_root apt-get update -qq >&2
-    as_root apt-get install -y -qq --no-install-recommends help2man jq debhelper python3-pip >&2
+    as_root apt-get install -y -qq --no-install-recommends help2man jq debhelper python3-pip qemu-user >&2
 fi
 
 target=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")
@@ -35,11 +35,16 @@ if [ -z "${BIN_DIR:-}" ]; then
     for mapping in "$PWD=/metastore" "$target=/metastore/target" "${CARGO_HOME:-$HOME/.cargo}=/cargo"; do
         export RUSTFLAGS="${RUSTFLAGS:-} --remap-path-prefix=$mapping" CFLAGS="${CFLAGS:-} -ffile-prefix-map=$mapping"
     done
+    .ci/scripts/portability.sh libraries "$target/static-libraries"
+    RUSTFLAGS+=" -L native=$target/static-libraries"
+    export CARGO_PROFILE_RELEASE_DEBUG=false
     say "building $METASTORE_GIT_SHA"
     # The age crate embeds SOURCE_DATE_EPOCH, and cargo does not rebuild it when the variable changes.
     cargo clean --release --package age
-    CARGO_PROFILE_RELEASE_DEBUG=false cargo build --release --locked --bins "${packages[@]}"
+    cargo build --release --locked --bins "${packages[@]}"
+    cargo rustc --release --locked --package metastorectl --bin metastorectl -- -C target-feature=+crt-static
     BIN_DIR=$target/release
+    .ci/scripts/portability.sh check "$BIN_DIR"/{metastore{,ctl,utl,-history,-operator},kubectl-metastore}
 fi
 
 umask 022

@@ -78,7 +78,11 @@ JSON
 # A drop-in replacement for etcd's image, with the same commands, working directory and user. It runs as root, because
 # only root can read kubeadm's TLS keys and data directory.
 build_root_filesystem metastore metastore metastorectl metastoreutl
-for suffix in "" ctl utl; do ln -s "metastore$suffix" "$work/metastore/usr/local/bin/etcd$suffix"; done
+# The etcd names are the real files, because installers copy them out of the image without following symlinks.
+for suffix in "" ctl utl; do
+    mv "$work/metastore/usr/local/bin/"{metastore,etcd}"$suffix"
+    ln -s "etcd$suffix" "$work/metastore/usr/local/bin/metastore$suffix"
+done
 write_image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'
 
 build_root_filesystem metastore-operator metastore-operator kubectl-metastore metastoreutl metastore-history

@@ -22,6 +22,8 @@ mod watch;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    use_built_in_resolvers();
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     match commands::run(&arguments) {
         Ok(()) => ExitCode::SUCCESS,
@@ -35,4 +37,17 @@ fn main() -> ExitCode {
             ExitCode::from(failure.code)
         }
     }
+}
+
+/// Resolves names through `/etc/hosts` and DNS only, like etcdctl. A static glibc would otherwise
+/// load the host's NSS modules, which can crash it if they belong to another version of glibc.
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code)]
+fn use_built_in_resolvers() {
+    use std::ffi::{c_char, c_int};
+    unsafe extern "C" {
+        fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+    }
+    // SAFETY: both strings are static and end with a zero byte, and no other thread is running yet.
+    unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
 }
