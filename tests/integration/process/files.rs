@@ -125,9 +125,12 @@ async fn obsolete_files_are_never_truncated() {
             let mut value = vec![0; 500_000];
             rand::fill(&mut value[..]);
             revision = client.put(format!("large{revision}"), value).await.unwrap();
-            for path in [".sst", ".seg"].iter().flat_map(|name| files(member.data_dir(), name)) {
+            for path in files(member.data_dir(), "") {
                 let Ok(file) = fs::File::open(&path) else { continue };
-                open_files.insert(path, (file.metadata().unwrap().len(), file));
+                let bytes = file.metadata().unwrap().len();
+                if bytes > 4 << 20 {
+                    open_files.insert(path, (bytes, file));
+                }
             }
         }
 
@@ -138,7 +141,7 @@ async fn obsolete_files_are_never_truncated() {
         defragment.args(["--endpoints", &member.endpoint(), "--command-timeout=60s", "defrag"]);
         assert!(defragment.output().unwrap().status.success());
 
-        assert!(open_files.iter().any(|(path, (bytes, _))| *bytes > 4 << 20 && !path.exists()));
+        assert!(open_files.keys().any(|path| !path.exists()));
         for (path, (bytes, file)) in open_files {
             assert!(file.metadata().unwrap().len() >= bytes, "{} was truncated", path.display());
         }
