@@ -45,6 +45,12 @@ impl Invariants {
         }
     }
 
+    /// A member that has lost log entries never campaigns, so it never starts a term.
+    pub(crate) fn self_vote_while_recovering(&self, member: u64, term: u64) {
+        let is_known_term = self.written_terms.lock().values().any(|written| *written >= term);
+        assert!(is_known_term, "member {member} campaigns in term {term} while it is recovering");
+    }
+
     /// Allows a member's term to decrease once, because damage to its log may have destroyed its vote.
     pub(crate) fn vote_may_be_lost(&self, member: u64) {
         self.terms_after_damage.lock().insert(member, 0);

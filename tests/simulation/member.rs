@@ -379,9 +379,17 @@ impl Process {
         let invariants = environment.invariants.clone();
         let report_vote = {
             let (log, disk, invariants) = (log.clone(), self.disk, invariants.clone());
+            let is_recovering = {
+                let health: Arc<dyn metastore_consensus::StorageHealth> = health.clone();
+                let starts_recovering = health.recovery().is_some();
+                move || starts_recovering && health.recovery().is_some()
+            };
             move || {
                 if disk.has_power() {
                     let vote = log.state().vote.map(|vote| Vote::decode(vote).unwrap());
+                    if let Some(vote) = vote.filter(|vote| vote.member == id && is_recovering()) {
+                        invariants.self_vote_while_recovering(id, vote.term);
+                    }
                     invariants.vote_written(id, vote.map_or(0, |vote| vote.term));
                 }
             }

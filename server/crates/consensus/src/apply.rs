@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::completion::{self, Batch};
 use crate::counters::Counters;
 use crate::entry_log::EntryLog;
+use crate::log_adapter::LogAdapter;
 use crate::peers::PeerHandler;
 use crate::raft_types::{
     Applied, LogId, StoredMembership, TypeConfig, decode_membership, encode_membership, position,
@@ -426,6 +427,34 @@ async fn wait_for_job(result: oneshot::Receiver<Result<(), StateMachineError>>) 
     }
 }
 
+/// Reads the payloads that [`LogAdapter`] has omitted, one batch at a time.
+fn with_payloads(
+    entries: impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin,
+    log: LogAdapter,
+) -> impl Stream<Item = io::Result<EntryResponder<TypeConfig>>> {
+    let mut groups = entries.ready_chunks(CHUNK_ENTRIES_MAX);
+    async_stream::try_stream! {
+        while let Some(group) = groups.next().await {
+            let group = group.into_iter().collect::<io::Result<Vec<_>>>()?;
+            let end = group.last().map_or(0, |(last, _)| last.log_id.index + 1);
+
+            let mut batch = VecDeque::new();
+            for (mut entry, responder) in group {
+                if entry.payload.is_omitted() {
+                    let log_id = entry.log_id;
+                    if batch.is_empty() {
+                        batch = log.read_batch(log_id.index, end).await?.into();
+                    }
+                    entry = batch.pop_front().filter(|read| read.log_id == log_id).ok_or_else(|| {
+                        io::Error::other(format!("cannot apply entry {log_id}: it is not in the log"))
+                    })?;
+                }
+                yield (entry, responder);
+            }
+        }
+    }
+}
+
 /// Responds to a proposer. If dropped without responding, it reports an unknown outcome.
 struct ResponseGuard {
     responder: Option<ApplyResponder<TypeConfig>>,
@@ -516,7 +545,7 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         Ok((applied.position.map(position_to_log_id), membership))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
@@ -524,6 +553,8 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
         let _reporter = PanicReporter(self.applier.fatal.clone(), "the task that applies entries");
         let mut in_flight = VecDeque::new();
         let mut chunk = Chunk::default();
+        let log = LogAdapter::new(self.log.clone(), self.counters.clone());
+        let mut entries = std::pin::pin!(with_payloads(entries, log));
         while let Some(item) = entries.next().await {
             chunk.push(item?, &self.applier.watermark);
             if !chunk.is_full() {

@@ -101,7 +101,7 @@ pub(crate) async fn step_down(
     // Pretend that the candidate's last entry is from the next term, because openraft only votes for a candidate whose
     // log is up to date.
     let mut request = VoteRequest::new(RaftVote::new(term + 1, other), Some(log_id(term + 1, 0)));
-    request.leadership_transfer = true;
+    request.leadership_transfer_from = Some(RaftVote::new_committed(term, options.member_id.0));
     // Fails only when the core has stopped.
     let _ = raft.vote(request).await;
 }

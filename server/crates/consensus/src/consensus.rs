@@ -261,9 +261,13 @@ impl Consensus {
         term: Option<Term>,
     ) -> Result<LogPosition, ProposeError> {
         let inner = &*self.inner;
-        self.wait_leader_ready(Leadership::has_lease)
-            .await
-            .map_err(|leader| ProposeError::NotLeader { leader })?;
+        self.wait_leader_ready(Leadership::has_lease).await.map_err(|leader| {
+            if inner.leadership.has_stopped() {
+                ProposeError::Stopped
+            } else {
+                ProposeError::NotLeader { leader }
+            }
+        })?;
         let permit = inner.limiter.acquire(command.len()).await;
         let (responder, response) = completion::channel_with_permit(Some(permit));
         let term = term.unwrap_or_else(|| self.term());
@@ -576,7 +580,8 @@ impl Consensus {
         let vote = RaftVote::new(role.term + 1, to.0);
         let mut request =
             VoteRequest::new(vote, inner.leadership.last_log().map(position_to_log_id));
-        request.leadership_transfer = true;
+        request.leadership_transfer_from =
+            Some(RaftVote::new_committed(role.term, inner.options.member_id.0));
         // Both fail only when the core has stopped.
         let _ = inner.raft.vote(request).await;
         // Use pre-vote, in case the transfer has just succeeded.
@@ -634,7 +639,7 @@ impl Consensus {
     pub async fn shutdown(&self) {
         let inner = &*self.inner;
         inner.fatal.disarm();
-        if let Err(error) = inner.raft.shutdown().await {
+        if let Err(error) = inner.raft.try_shutdown().await {
             tracing::warn!(%error, "the consensus core did not shut down cleanly");
         }
         inner.peers.close();
@@ -672,7 +677,7 @@ impl MembershipChange {
     /// Validates this change and returns the resulting membership.
     fn apply(self, before: &StoredMembership) -> Result<Membership, ChangeError> {
         let mut voters: BTreeSet<u64> = before.voter_ids().collect();
-        let mut learners: BTreeSet<u64> = before.membership().learner_ids().collect();
+        let mut learners: BTreeSet<u64> = before.membership().non_write_voter_ids().collect();
         let exists = |MemberId(member)| voters.contains(&member) || learners.contains(&member);
         match self {
             Self::AddLearner(member) if exists(member) => {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::apply::AppliedWatermark;
-use crate::raft_types::{LogId, StoredMembership, TypeConfig, position};
+use crate::raft_types::{LogId, RaftVote, StoredMembership, TypeConfig, position};
 use crate::state_machine::LogPosition;
 use crate::status::{ConsensusStatus, PeerProgress};
 
@@ -174,6 +174,16 @@ impl Leadership {
         }
     }
 
+    /// Whether openraft's core has exited.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.server.borrow_watched().state == ServerState::Shutdown
+    }
+
+    /// This member's latest vote.
+    pub(crate) fn vote(&self) -> RaftVote {
+        self.server.borrow_watched().vote
+    }
+
     /// Whether this leader's lease is valid. Without a lease, openraft rejects proposals. On a high-latency link, a
     /// healthy leader's lease can expire while the acknowledgement that renews it is in flight.
     pub(crate) fn has_lease(&self, role: Role) -> bool {
@@ -271,7 +281,7 @@ impl Leadership {
         let membership = self.membership();
         let voters: BTreeSet<MemberId> = membership.voter_ids().map(MemberId).collect();
         let learners: BTreeSet<MemberId> =
-            membership.membership().learner_ids().map(MemberId).collect();
+            membership.membership().non_write_voter_ids().map(MemberId).collect();
         let data = self.data.borrow_watched();
         ConsensusStatus {
             term: Term(role.term),

@@ -11,9 +11,9 @@
 //!            transport <── other members ────┘                     └──> responder ──> propose
 //! ```
 //!
-//! The core and the transport share one thread and runtime. Entries are applied on a second thread. Because openraft
-//! is still in alpha, we store and send our own protobuf messages. `node.rs` overrides unsuitable defaults, and
-//! `leadership.rs` corrects openraft's view of the leader.
+//! The core and the transport share one thread and runtime. Entries are applied on a second thread. We store and
+//! send our own protobuf messages, so that an openraft upgrade changes no format. `node.rs`
+//! overrides unsuitable defaults, and `leadership.rs` corrects openraft's view of the leader.
 //!
 //! [`StateMachine`]: state_machine::StateMachine
 

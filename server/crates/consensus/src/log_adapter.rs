@@ -3,10 +3,11 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use futures::Stream;
+use futures::{FutureExt, Stream};
 use metastore_proto::{LogIndex, Term};
 use metastore_raft_log as raft_log;
 use openraft::OptionalSend;
@@ -33,11 +34,12 @@ const READ_ENTRIES_MAX: u64 = 256;
 pub struct LogAdapter {
     log: Arc<dyn EntryLog>,
     counters: Arc<Counters>,
+    has_saved_vote: Arc<AtomicBool>,
 }
 
 impl LogAdapter {
     pub(crate) fn new(log: Arc<dyn EntryLog>, counters: Arc<Counters>) -> Self {
-        Self { log, counters }
+        Self { log, counters, has_saved_vote: Arc::default() }
     }
 
     /// Reads the entries in `[from, to)`, up to `max_bytes`. Always returns at least one entry.
@@ -58,7 +60,7 @@ impl LogAdapter {
     }
 
     /// Reads one batch. Disk reads run on a blocking thread, so that they do not delay the Raft thread's heartbeats.
-    async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+    pub(crate) async fn read_batch(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         if !self.log.is_only_on_disk(LogIndex(from)) {
             return self.read(from, to, READ_BYTES_MAX);
         }
@@ -100,8 +102,13 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         Ok(entries)
     }
 
+    /// Returns a vote from before the restart as uncommitted. Otherwise a follower would reject all
+    /// candidates for a whole leader lease, to protect lease reads, which we do not use.
     async fn read_vote(&mut self) -> Result<Option<RaftVote>, io::Error> {
-        self.stored_vote()
+        let is_recent = self.has_saved_vote.load(Ordering::Relaxed);
+        Ok(self
+            .stored_vote()?
+            .map(|vote| RaftVote { committed: vote.committed && is_recent, ..vote }))
     }
 
     async fn limited_get_log_entries(
@@ -126,6 +133,9 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
         }
     }
 
+    /// Yields the entries to apply, without their payloads. openraft collects the whole stream
+    /// before it applies anything, and a backlog may not fit in memory. The state machine's adapter
+    /// reads the payloads in batches.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -144,11 +154,14 @@ impl RaftLogReader<TypeConfig> for LogAdapter {
                 return;
             }
             while from < to {
-                match log.read_batch(from, to.min(from + READ_ENTRIES_MAX)).await {
+                // openraft would not notice a panic until the next commit.
+                let read = log.read_batch(from, to.min(from + READ_ENTRIES_MAX));
+                let read = AssertUnwindSafe(read).catch_unwind().await;
+                match read.unwrap_or_else(|_| Err(io::Error::other("reading the log panicked"))) {
                     Ok(batch) => {
                         from = next_index_after(&batch, from);
                         for entry in batch {
-                            yield Ok(entry);
+                            yield Ok(Entry::new(entry.log_id, Payload::omitted()));
                         }
                     }
                     Err(error) => {
@@ -210,6 +223,7 @@ impl RaftLogStorage<TypeConfig> for LogAdapter {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> Result<(), io::Error> {
+        self.has_saved_vote.store(true, Ordering::Relaxed);
         let (done, saved) = completion();
         self.log.save_vote(vote_to_message(vote).encode_to_vec().into(), done);
         saved.await

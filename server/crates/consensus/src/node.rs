@@ -92,7 +92,7 @@ pub(crate) struct Node {
 ///
 /// A voter must sync its vote and respond within `election_timeout_min`. We use 6/5 E, because with a shorter timeout
 /// elections would fail on slow disks and high-latency links (etcd allows E to 2E). The leader lease is
-/// `election_timeout_max` = 5/4 E. openraft's tick would poll every few milliseconds, so it is disabled in favour of
+/// `election_timeout_max` = 5/4 E. openraft's timers are disabled in favour of
 /// [`PeriodicWork::send_heartbeat`] and [`run_election_timer`].
 pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartError> {
     let heartbeat = millis(options.heartbeat_interval);
@@ -111,9 +111,10 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
     let config = Config {
         cluster_name: format!("{:x}", options.cluster_id),
         enable_tick: false,
-        // openraft also uses this value as the response timeout of its single in-flight heartbeat. It ignores late
-        // responses, so a short timeout would make an idle leader lose its lease. A long timeout is harmless, because
-        // the transport detects broken connections sooner.
+        // openraft's election timer would bypass `RecoveryGate::can_campaign`.
+        enable_elect: false,
+        // openraft logs a heartbeat as failed if its response takes longer than this. The transport
+        // has its own timeouts, which allow for the round trip.
         heartbeat_interval: election * 9 / 10,
         heartbeat_min_interval: Some(min_heartbeat_gap),
         election_timeout_min: election * 6 / 5,
@@ -130,7 +131,7 @@ pub(crate) fn raft_config(options: &ConsensusOptions) -> Result<Config, StartErr
         replication_lag_threshold: LAG_THRESHOLD,
         install_snapshot_timeout: millis(SNAPSHOT_TIMEOUT),
         removed_leader_step_down: StepDownPolicy::After(election / 3),
-        api_batch_linger_ms: 0,
+        api_batch_linger_ms: Some(0),
         ..Config::default()
     };
     config.validate().map_err(|error| StartError::Options(error.to_string()))
@@ -464,6 +465,7 @@ impl PeriodicWork {
         let mut changes = self.raft.server_metrics();
         let mut interval = tokio::time::interval(self.options.heartbeat_interval);
         interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut last_state = None;
         loop {
             let (exited, is_tick) = tokio::select! {
                 changed = changes.changed() => (changed.is_err(), false),
@@ -472,6 +474,13 @@ impl PeriodicWork {
                     (false, true)
                 }
             };
+
+            // A follower's metrics also change with every append, which needs no work here.
+            let state = Some((self.leadership.role(), *self.leadership.membership().log_id()));
+            if std::mem::replace(&mut last_state, state) == state && !is_tick && !exited {
+                continue;
+            }
+
             self.leadership.tick();
             self.set_single_member_mode(self.leadership.role().sole_voter && !self.has_peers());
             if is_tick {

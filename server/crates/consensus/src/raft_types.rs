@@ -33,6 +33,8 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::ChangeMembers<u64, EmptyNode>;
     type Payload = Payload;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Payload>;
     type Responder<T>
@@ -80,15 +82,29 @@ pub struct Applied(pub Option<LogPosition>);
 pub struct Payload {
     encoded: Bytes,
     membership: Option<Box<Membership>>,
+    is_omitted: bool,
 }
 
 impl Payload {
+    /// A placeholder for a payload that must still be read from the log.
+    pub(crate) fn omitted() -> Self {
+        Self { is_omitted: true, ..Self::blank() }
+    }
+
+    pub(crate) fn is_omitted(&self) -> bool {
+        self.is_omitted
+    }
+
     fn encode(command: Option<Bytes>, membership: Option<Membership>) -> Self {
         let message = peer::EntryPayload {
             command,
             membership: membership.as_ref().map(membership_to_message),
         };
-        Self { encoded: message.encode_to_vec().into(), membership: membership.map(Box::new) }
+        Self {
+            encoded: message.encode_to_vec().into(),
+            membership: membership.map(Box::new),
+            is_omitted: false,
+        }
     }
 
     /// Decodes a payload from the log or the network.
@@ -99,6 +115,7 @@ impl Payload {
             membership: message
                 .membership
                 .map(|membership| Box::new(membership_from_message(membership))),
+            is_omitted: false,
         })
     }
 
@@ -136,11 +153,10 @@ impl fmt::Display for Payload {
 
 impl RaftPayload for Payload {
     type D = Command;
-    type NodeId = u64;
-    type Node = EmptyNode;
+    type Membership = Membership;
 
     fn blank() -> Self {
-        Self { encoded: Bytes::new(), membership: None }
+        Self { encoded: Bytes::new(), membership: None, is_omitted: false }
     }
 
     fn with_normal(self, data: Command) -> Self {

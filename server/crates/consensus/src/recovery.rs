@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use metastore_proto::peer;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use rand::RngExt;
@@ -180,7 +180,7 @@ impl RecoveryGate {
             leader_commit: None,
         };
         let response = raft.append_entries(heartbeat).await.map_err(|error| Core(error.into()))?;
-        if let AppendEntriesResponse::HigherVote(vote) = response {
+        if let Err(AppendError::HigherVote(vote)) = response {
             // Keeping the higher vote is safe. The next append response reports it, and the leader steps down.
             tracing::info!(%vote, "this member has a newer vote than the confirmed leader");
         }

@@ -1,21 +1,19 @@
 //! AppendEntries and heartbeats, pipelined with in-order responses.
 //!
-//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses to a cancelled
+//! A connection carries successive sessions, one per call to openraft's `stream_append`. Responses to an earlier
 //! session may still arrive, so each response carries its session number.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{FutureExt, Stream, StreamExt};
 use metastore_proto::peer;
 use openraft::errors::{RPCError, Unreachable};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -40,7 +38,7 @@ const FOLLOWER_TOO_FAR_BEHIND: &str = "the follower is too far behind for the lo
 
 type Result<T> = std::result::Result<T, RPCError<TypeConfig>>;
 type Request = AppendEntriesRequest<TypeConfig>;
-type Response = StreamAppendResult<TypeConfig>;
+type Response = AppendResult<TypeConfig>;
 
 /// Maps connection errors to `Unreachable`, which makes openraft back off. After a `Network` error, openraft would
 /// retry immediately.
@@ -53,8 +51,6 @@ pub(crate) struct AppendClient {
     link: Arc<PeerLink>,
     /// Never locked. The mutex only makes this type `Sync`, as openraft requires.
     connection: Mutex<Option<AppendConnection>>,
-    /// The dial in progress. Kept across calls, because openraft cancels slow heartbeats.
-    connecting: Option<JoinHandle<std::result::Result<Connection, DialError>>>,
 }
 
 struct AppendConnection {
@@ -62,25 +58,20 @@ struct AppendConnection {
     session: u64,
     /// False while a frame is being written and after an error.
     reusable: bool,
-    /// When the wait for a response began. Outlives sessions, because openraft cancels a heartbeat long
-    /// before its response is overdue.
-    waiting_since: Option<Instant>,
 }
 
 impl AppendConnection {
-    fn is_usable(&mut self, progress_timeout: Duration) -> bool {
-        // Drain late responses to cancelled sessions, and detect EOF.
+    fn is_usable(&mut self) -> bool {
+        // Drain late responses to earlier sessions, and detect EOF.
         while let Some(response) =
             self.connection.reader.next::<peer::AppendResponse>().now_or_never()
         {
-            self.waiting_since = None;
             self.reusable &= matches!(response, Ok(Some(_)));
             if !self.reusable {
                 break;
             }
         }
-        let overdue = self.waiting_since.is_some_and(|since| since.elapsed() > progress_timeout);
-        self.reusable && !overdue
+        self.reusable
     }
 }
 
@@ -95,10 +86,8 @@ enum Event {
 /// Pools the connection for this member's next term as leader, in case DNS or a firewall prevents dialing then.
 impl Drop for AppendClient {
     fn drop(&mut self) {
-        let timeout = self.link.progress_timeout();
         if let Some(idle) = self.connection.get_mut().take()
             && idle.reusable
-            && idle.waiting_since.is_none_or(|since| since.elapsed() <= timeout)
         {
             self.link.idle_append_connections.lock().push((idle.connection, idle.session));
         }
@@ -107,7 +96,7 @@ impl Drop for AppendClient {
 
 impl AppendClient {
     pub(crate) fn new(link: Arc<PeerLink>) -> Self {
-        Self { link, connection: Mutex::new(None), connecting: None }
+        Self { link, connection: Mutex::new(None) }
     }
 
     /// Sends requests as they arrive and yields the responses in order. Ends after the last response or the first
@@ -119,8 +108,7 @@ impl AppendClient {
     where
         S: Stream<Item = Request> + Send + Unpin + 'static,
     {
-        // Wait for a request before connecting. openraft applies its backoff before yielding one, so connecting first
-        // would busy-loop on a dead member.
+        // openraft may end a session without a request. That needs no connection.
         let Some(first) = input.next().await else {
             return Ok(futures::stream::empty().boxed());
         };
@@ -139,31 +127,22 @@ impl AppendClient {
     }
 
     async fn connect(&mut self) -> std::result::Result<(), DialError> {
-        let timeout = self.link.progress_timeout();
         let current = self.connection.get_mut();
-        if current.as_mut().is_some_and(|connection| connection.is_usable(timeout)) {
+        if current.as_mut().is_some_and(|connection| connection.is_usable()) {
             return Ok(());
         }
         *current = None;
         let link = &self.link;
         while let Some((connection, session)) = link.idle_append_connections.lock().pop() {
-            let mut pooled =
-                AppendConnection { connection, session, reusable: true, waiting_since: None };
-            if pooled.is_usable(timeout) {
+            let mut pooled = AppendConnection { connection, session, reusable: true };
+            if pooled.is_usable() {
                 *current = Some(pooled);
                 return Ok(());
             }
         }
-        let connecting = self.connecting.get_or_insert_with(|| {
-            let link = link.clone();
-            tokio::spawn(async move { link.dialer.dial(link.member, peer::Channel::Append).await })
-        });
-        let result = connecting.await;
-        self.connecting = None;
-        let connection =
-            result.unwrap_or_else(|error| Err(DialError::Unreachable(error.to_string())))?;
+        let connection = link.dialer.dial(link.member, peer::Channel::Append).await?;
         *self.connection.get_mut() =
-            Some(AppendConnection { connection, session: 0, reusable: true, waiting_since: None });
+            Some(AppendConnection { connection, session: 0, reusable: true });
         Ok(())
     }
 
@@ -201,7 +180,6 @@ impl AppendClient {
                     let bytes = request.entries.iter().map(|entry| entry.payload.encoded().len()).sum();
                     in_flight.push_back((now, bytes));
                     in_flight_bytes += bytes;
-                    connection.waiting_since.get_or_insert(now);
                     connection.reusable = false;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
                     let flushed = tokio::select! {
@@ -235,7 +213,6 @@ impl AppendClient {
                     }
                 };
                 if let Event::Response(Ok(Some(_))) = event {
-                    connection.waiting_since = None;
                     last_response_at = Instant::now();
                 }
                 let response = match event {
@@ -302,10 +279,10 @@ impl PeerLink {
                     );
                     self.reset_matched();
                 }
-                Ok(Err(StreamAppendError::Conflict(conflict)))
+                Ok(Err(AppendError::Conflict { log_id: conflict, hint: None }))
             }
             Some(Outcome::HigherVote(vote)) => {
-                Ok(Err(StreamAppendError::HigherVote(vote_from_message(vote))))
+                Ok(Err(AppendError::HigherVote(vote_from_message(vote))))
             }
             Some(Outcome::Recovering(nonce)) => {
                 *self.recovery_nonce.lock() = Some(nonce);
@@ -376,10 +353,10 @@ fn response_to_message(session: u64, response: Response) -> peer::AppendResponse
     use peer::append_response::Result as Outcome;
     let result = match response {
         Ok(matched) => Outcome::Matched(peer::Matched { position: matched.map(log_id_to_message) }),
-        Err(StreamAppendError::Conflict(conflict)) => {
+        Err(AppendError::Conflict { log_id: conflict, .. }) => {
             Outcome::Conflict(log_id_to_message(conflict))
         }
-        Err(StreamAppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_message(&vote)),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_message(&vote)),
     };
     peer::AppendResponse { session, result: Some(result) }
 }
@@ -484,7 +461,7 @@ async fn serve_session(
         next_with_keepalive(&mut results, has_pending_appends, || send_keepalive(&responses)).await
     {
         in_flight.fetch_sub(1, Ordering::Relaxed);
-        if let Ok(Err(StreamAppendError::Conflict(missing))) = &result {
+        if let Ok(Err(AppendError::Conflict { log_id: missing, .. })) = &result {
             recovery.detect_lost_entries(missing.index, acknowledged).await;
         }
         let response = match result {

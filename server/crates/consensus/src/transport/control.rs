@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use metastore_proto::{Term, peer};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest,
+    VoteResponse,
 };
 use prost::Message;
 
@@ -15,7 +15,7 @@ use crate::error::MessageError::{self, Core, Missing, MissingVoteField, Recoveri
 use crate::error::ReadIndexError;
 use crate::leadership::{ContactTracker, Leadership};
 use crate::raft_types::{
-    TypeConfig, log_id_from_message, log_id_to_message, position, vote_from_message,
+    RaftVote, TypeConfig, log_id_from_message, log_id_to_message, position, vote_from_message,
     vote_to_message,
 };
 use crate::read_index::ReadIndexRounds;
@@ -58,7 +58,7 @@ impl ControlService {
                 self.recovery.confirm(&self.raft, decode(body)?).await.map(|()| Bytes::new())
             }
             method::VOTE | method::PRE_VOTE => {
-                let request = vote_request_from_message(decode(body)?)?;
+                let request = vote_request_from_message(decode(body)?, self.leadership.vote())?;
                 if !self.recovery.can_vote_for(request.last_log_id.map(position)) {
                     return Err(Recovering);
                 }
@@ -97,7 +97,7 @@ impl ControlService {
                 };
                 let response = self.raft.append_entries(heartbeat).await;
                 let response = response.map_err(|error| Core(error.into()))?;
-                let is_confirmed = !matches!(response, AppendEntriesResponse::HigherVote(_));
+                let is_confirmed = !matches!(response, Err(AppendError::HigherVote(_)));
                 if is_confirmed {
                     let leader = vote.leader_id;
                     self.contact.record_contact(leader.voted_for, leader.term);
@@ -137,17 +137,25 @@ pub(crate) fn vote_request_to_message(request: &VoteRequest<TypeConfig>) -> peer
     peer::VoteRequest {
         vote: Some(vote_to_message(&request.vote)),
         last_log: request.last_log_id.map(log_id_to_message),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
 fn vote_request_from_message(
     message: peer::VoteRequest,
+    local_vote: RaftVote,
 ) -> Result<VoteRequest<TypeConfig>, MessageError> {
+    let vote = vote_from_message(message.vote.ok_or(MissingVoteField("vote request"))?);
+    // A transfer overrides only the lease of the leader that started it. That is the leader of the
+    // term before the candidate's.
+    let is_from_local_leader = message.leadership_transfer
+        && local_vote.committed
+        && vote.leader_id.term.checked_sub(1) == Some(local_vote.leader_id.term);
+
     Ok(VoteRequest {
-        vote: vote_from_message(message.vote.ok_or(MissingVoteField("vote request"))?),
+        vote,
         last_log_id: message.last_log.map(log_id_from_message),
-        leadership_transfer: message.leadership_transfer,
+        leadership_transfer_from: is_from_local_leader.then_some(local_vote),
     })
 }
 

@@ -11,8 +11,8 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EmptyNode, OptionalSend};
@@ -75,12 +75,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         let input = Box::pin(futures::stream::once(async { rpc }));
         let mut responses = self.append.stream(input).await?;
-        let response =
-            responses.next().await.ok_or_else(|| unreachable("the append got no response"))??;
-        Ok(response.into())
+        responses.next().await.ok_or_else(|| unreachable("the append got no response"))?
     }
 
     fn stream_append<'s, S>(
@@ -90,7 +88,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> BoxFuture<
         's,
         Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
+            BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>,
             RPCError<TypeConfig>,
         >,
     >
@@ -157,7 +155,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     }
 }
 
-/// The timeout of a vote request. It expires just before openraft's, because only our timeout resets a dead connection.
+/// The timeout of a vote request. openraft only logs its own timeout, and keeps waiting.
 fn vote_timeout(option: &RPCOption) -> Duration {
     option.hard_ttl() * 49 / 50
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::TryStreamExt;
 use metastore_consensus::EntryLog;
 use metastore_consensus::testing::{
     Command, LogAdapter, StateMachineAdapter, TypeConfig, adapters, log_id,
@@ -13,7 +14,7 @@ use metastore_proto::LogIndex;
 use metastore_raft_log::{Completion, LogEntry, LogPosition, LogState, RaftLog};
 use openraft::StorageError;
 use openraft::entry::RaftEntry;
-use openraft::storage::RaftStateMachine;
+use openraft::storage::{RaftLogReader, RaftLogStorageExt, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::cluster::{RecordingHandler, open_log};
@@ -89,6 +90,28 @@ impl StoreBuilder<TypeConfig, LogAdapter, StateMachineAdapter, tempfile::TempDir
 #[test]
 fn adapters_pass_the_openraft_storage_suite() {
     tokio::runtime::Runtime::new().unwrap().block_on(Suite::test_all(Builder)).unwrap();
+}
+
+/// openraft collects all committed entries before it applies the first one.
+#[tokio::test]
+async fn a_backlog_of_committed_entries_holds_no_payloads() {
+    let directory = tempfile::tempdir().unwrap();
+    let state_machine = Arc::new(TestStateMachine::open(&directory.path().join("state_machine")));
+    let log = Arc::new(open_log(&directory.path().join("log"), 1));
+    let (mut log, mut adapter) =
+        adapters(log, state_machine.clone(), Arc::new(RecordingHandler::default())).unwrap();
+    let commands: Vec<Bytes> = (0..600).map(|number| format!("{number:8000}").into()).collect();
+    let entries = (0..)
+        .zip(commands.clone())
+        .map(|(index, command)| RaftEntry::new_normal(log_id(1, index), Command(command)));
+    log.blocking_append(entries.collect::<Vec<_>>()).await.unwrap();
+
+    let backlog: Vec<_> = log.entries_stream(0..600).await.try_collect().await.unwrap();
+    assert!(backlog.iter().all(|entry| entry.payload.encoded().is_empty()));
+
+    let backlog = backlog.into_iter().map(|entry| Ok((entry, None)));
+    adapter.apply(futures::stream::iter(backlog)).await.unwrap();
+    assert!(state_machine.commands() == commands);
 }
 
 #[tokio::test]

@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use metastore_consensus::{
     BoxedStream, Connector, Consensus, ConsensusOptions, Listener, Negotiation, PEER_MAGIC,
-    PeerAddress, bootstrap_cluster,
+    PeerAddress, Recovery, bootstrap_cluster,
 };
-use metastore_proto::MemberId;
 use metastore_proto::peer::{Channel, Hello};
-use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
+use metastore_proto::{LogIndex, MemberId, Term};
+use metastore_raft_log::{LogIdentity, LogOptions, LogPosition, RaftLog, RealDisk};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream, duplex, split};
@@ -193,6 +193,7 @@ fn frequent_snapshots() -> ConsensusOptions {
 struct SimulatedCluster {
     members: BTreeMap<u64, Consensus>,
     state_machines: BTreeMap<u64, Arc<TestStateMachine>>,
+    recoveries: BTreeMap<u64, Arc<Mutex<Option<Recovery>>>>,
     pipes: Arc<PipeNetwork>,
     directory: tempfile::TempDir,
 }
@@ -203,16 +204,21 @@ impl SimulatedCluster {
         let mut cluster = Self {
             members: BTreeMap::new(),
             state_machines: BTreeMap::new(),
+            recoveries: BTreeMap::new(),
             pipes: Arc::new(PipeNetwork { latency, ..PipeNetwork::default() }),
             directory: tempfile::tempdir().unwrap(),
         };
+        cluster.start_members(options, seed).await;
+        cluster
+    }
+
+    async fn start_members(&mut self, options: ConsensusOptions, seed: u64) {
         let network = Arc::<Network>::default();
         for member_id in [1, 2, 3].map(MemberId) {
             let options =
                 ConsensusOptions { member_id, random_seed: Some(seed), ..options.clone() };
-            cluster.start_member(options, &network).await;
+            self.start_member(options, &network).await;
         }
-        cluster
     }
 
     async fn start_member(&mut self, options: ConsensusOptions, network: &Arc<Network>) {
@@ -230,8 +236,9 @@ impl SimulatedCluster {
                 .unwrap();
         bootstrap_cluster(&log, MemberId(member), [1, 2, 3].map(MemberId).into()).unwrap();
         let state_machine = Arc::new(TestStateMachine::open(&directory.join("state_machine")));
+        let recovery = self.recoveries.entry(member).or_default().clone();
         let consensus = Consensus::start_in_current_runtime(
-            options,
+            ConsensusOptions { health: Some(recovery), ..options },
             log,
             state_machine.clone(),
             Arc::new(Resolver { network: network.clone(), state_machine: state_machine.clone() }),
@@ -434,6 +441,50 @@ async fn a_crashed_leader_is_replaced_immediately() {
             "no leader for {outage:?} at a round trip of {round_trip:?}; random_seed = {seed}"
         );
     }
+}
+
+/// The leader crashes, and only the recovering member could win an election. Neither its timers,
+/// openraft's, the detection of the crash nor an explicit request may start one.
+#[tokio::test(start_paused = true)]
+async fn a_recovering_member_never_campaigns() {
+    let lost = LogPosition { term: Term(100), index: LogIndex(100) };
+    for recovery in [Recovery::Unconfirmed, Recovery::CatchingUp(Some(lost))] {
+        let seed = metastore_mutations::seed();
+        let (mut cluster, leader) = start_with_leader(default_options(), seed).await;
+        let recovering = leader % 3 + 1;
+        let term = cluster.members[&recovering].term();
+
+        *cluster.recoveries[&recovering].lock() = Some(recovery);
+        cluster.pipes.listeners.lock().remove(&(leader as u16));
+        cluster.members.remove(&leader).unwrap().shutdown().await;
+        let consensus = &cluster.members[&recovering];
+        consensus.campaign().await;
+        tokio::time::sleep(20 * default_options().election_timeout).await;
+        assert_eq!(consensus.term(), term, "{recovery:?}; random_seed = {seed}");
+
+        // Nothing but the recovery has prevented an election.
+        *cluster.recoveries[&recovering].lock() = None;
+        wait_until("a new leader", || cluster.members.values().any(Consensus::is_leader)).await;
+    }
+}
+
+/// Restarted followers do not wait for the lease of their former leader to expire.
+#[tokio::test(start_paused = true)]
+async fn a_restarted_cluster_elects_a_leader_within_one_election_timeout() {
+    let mut outages = Vec::new();
+    for seed in 0..5 {
+        let (mut cluster, _) = start_with_leader(default_options(), seed).await;
+        for member in std::mem::take(&mut cluster.members).into_values() {
+            member.shutdown().await;
+        }
+
+        let started = Instant::now();
+        cluster.start_members(default_options(), seed).await;
+        cluster.leader().await;
+        outages.push(started.elapsed());
+    }
+    outages.sort();
+    assert!(outages[2] < default_options().election_timeout, "{outages:?}");
 }
 
 /// The leader refuses new connections, and its existing ones close one at a time, as when followers' disks stall.
