@@ -93,3 +93,29 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
     })
     .await;
 }
+
+/// The leader's socket buffer fills up, and takes seconds to accept more.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn a_follower_catches_up_behind_a_slow_proxy() {
+    const BYTES_PER_SECOND: u32 = 400_000;
+    const TIMEOUT: Duration = Duration::from_secs(25);
+    with_test_timeout(async {
+        let options = ClusterOptions { link: Some(Link::default()), ..options() };
+        let mut cluster = Cluster::start_with_options(options, 3).await;
+        let leader = cluster.leader().await;
+        let follower = (leader + 1) % 3;
+        let client = cluster.members[leader].client();
+
+        cluster.members[follower].kill();
+        for number in 0..6 {
+            client.put(format!("{number}"), vec![7; 1_000_000]).await.unwrap();
+        }
+        client.put("last", "value").await.unwrap();
+
+        cluster.relays[follower].set(Link::with_bandwidth(BYTES_PER_SECOND));
+        cluster.members[follower].respawn();
+        cluster.members[follower].client().wait_for_key("last", TIMEOUT).await;
+    })
+    .await;
+}

@@ -56,7 +56,7 @@ pub(crate) struct AppendClient {
 struct AppendConnection {
     connection: Connection,
     session: u64,
-    /// False while a frame is being written and after an error.
+    /// False after an error.
     reusable: bool,
 }
 
@@ -164,7 +164,8 @@ impl AppendClient {
         async_stream::stream! {
             let Connection { reader, writer } = &mut connection.connection;
             // A large request takes a while on a slow link or disk. The follower sends keepalives meanwhile, and each
-            // one restarts the progress timeout.
+            // one restarts the progress timeout. A blocked write is no sign of a stall: a full
+            // socket buffer may take seconds to drain.
             let mut last_response_at = Instant::now();
             // Send time and payload size of each request in flight.
             let mut in_flight: VecDeque<(Instant, usize)> = VecDeque::new();
@@ -180,17 +181,9 @@ impl AppendClient {
                     let bytes = request.entries.iter().map(|entry| entry.payload.encoded().len()).sum();
                     in_flight.push_back((now, bytes));
                     in_flight_bytes += bytes;
-                    connection.reusable = false;
                     writer.put(&request_to_message(request, session, link.matched_index(term)));
-                    let flushed = tokio::select! {
-                        flushed = writer.flush_within(timeout) => flushed,
-                        () = link.abort_replication.notified() => break FOLLOWER_TOO_FAR_BEHIND.to_owned(),
-                    };
-                    if let Err(error) = flushed {
-                        break error.to_string();
-                    }
-                    connection.reusable = true;
                 }
+                let is_sending = writer.buffered() > 0;
                 // Flow control: followers respond after syncing, so this bounds what a slow follower must buffer.
                 let has_capacity = in_flight.len() < REQUESTS_IN_FLIGHT_MAX && in_flight_bytes < bytes_max;
                 let oldest_sent_at = in_flight.front().map(|(at, _)| *at);
@@ -201,10 +194,14 @@ impl AppendClient {
                 let silent_since = oldest_sent_at.map_or(last_response_at, |at| at.max(last_response_at));
                 let event = tokio::select! {
                     biased;
+                    flushed = writer.flush(), if is_sending => match flushed {
+                        Ok(()) => continue,
+                        Err(error) => break error.to_string(),
+                    },
                     response = reader.next::<peer::AppendResponse>(), if awaits_response => {
                         Event::Response(response)
                     }
-                    request = input.next(), if input_open && has_capacity => {
+                    request = input.next(), if input_open && has_capacity && !is_sending => {
                         Event::Request(request)
                     }
                     () = link.abort_replication.notified(), if in_flight_bytes > 0 => Event::Aborted,

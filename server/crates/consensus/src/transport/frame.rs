@@ -176,6 +176,8 @@ impl FrameReader {
 pub(crate) struct FrameWriter {
     stream: WriteHalf<BoxedStream>,
     buffer: BytesMut,
+    /// How much of `buffer` has been written to the stream.
+    sent: usize,
     counters: Arc<PeerCounters>,
 }
 
@@ -200,22 +202,24 @@ impl FrameWriter {
         self.buffer.len()
     }
 
-    /// Sends the buffer, without a timeout. The connection is unusable after an error or cancellation.
+    /// Sends the buffer, without a timeout. Cancel safe: the next call sends the rest.
     pub(crate) async fn flush(&mut self) -> io::Result<()> {
         self.flush_within(Duration::MAX).await
     }
 
-    /// Like [`Self::flush`], but fails if no progress is made for `timeout`.
+    /// Like [`Self::flush`], but fails if the socket accepts nothing for `timeout`. Behind a slow
+    /// proxy, that can take seconds even though the peer is receiving.
     pub(crate) async fn flush_within(&mut self, timeout: Duration) -> io::Result<()> {
-        let mut sent = 0;
-        while sent < self.buffer.len() {
-            let write = self.stream.write(&self.buffer[sent..]);
+        while self.sent < self.buffer.len() {
+            let write = self.stream.write(&self.buffer[self.sent..]);
             match tokio::time::timeout(timeout, write).await?? {
                 0 => return Err(io::ErrorKind::WriteZero.into()),
-                written => sent += written,
+                written => self.sent += written,
             }
         }
         tokio::time::timeout(timeout, self.stream.flush()).await??;
+
+        let sent = std::mem::take(&mut self.sent);
         self.counters.bytes_sent.fetch_add(sent as u64, Ordering::Relaxed);
         if self.buffer.capacity() > BUFFER_RETAINED_BYTES_MAX {
             self.buffer = BytesMut::new();
@@ -262,6 +266,6 @@ pub(crate) fn split(
                 FrameDecoder { counters: counters.clone(), ..FrameDecoder::default() },
             ),
         },
-        FrameWriter { stream: writer, buffer: BytesMut::new(), counters },
+        FrameWriter { stream: writer, buffer: BytesMut::new(), sent: 0, counters },
     )
 }

@@ -17,6 +17,11 @@ const USER_TIMEOUT: Duration = snapshot::PROGRESS_TIMEOUT;
 /// TCP keepalive interval. The probes keep standby connections in conntrack tables, and detect rebooted hosts.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// `TCP_NOTSENT_LOWAT`. By default, a full send buffer becomes writable only after a third of its
+/// megabytes has drained. Behind a slow proxy, a write would time out meanwhile.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 128 * 1024;
+
 /// Sets the socket options of a peer connection.
 ///
 /// # Errors
@@ -28,6 +33,8 @@ pub fn set_tcp_options(stream: &TcpStream) -> io::Result<()> {
     socket.set_tcp_keepalive(&keepalive.with_interval(KEEPALIVE_INTERVAL))?;
     #[cfg(target_os = "linux")]
     socket.set_tcp_user_timeout(Some(USER_TIMEOUT))?;
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     Ok(())
 }
 
