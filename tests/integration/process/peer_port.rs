@@ -1,7 +1,7 @@
-//! Non-members that connect to a member's peer port.
+//! Non-members that connect to a member's peer port, or respond at a peer URL.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -11,11 +11,12 @@ use metastore_proto::etcdserverpb as pb;
 use metastore_proto::internal::{Command, command::Request};
 use metastore_proto::peer::call_response::Result as CallResult;
 use metastore_proto::peer::{CallRequest, CallResponse, Channel, Hello, Rejection, Welcome};
-use metastore_tests::{Binary, Client, Member, scaled_timeout};
+use metastore_tests::{Binary, Client, Member, MemberBuilder, scaled_timeout};
 use prost::Message;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
 use super::with_test_timeout;
+use crate::support::wait_for_log;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member's timeout for dialing a peer.
@@ -174,6 +175,28 @@ async fn unfinished_http_requests_do_not_lock_out_peers() {
                 "{address} flooded: handshake took {duration:?}"
             );
         }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_http_proxy_at_a_peer_url_is_named_in_the_log() {
+    with_test_timeout(async {
+        let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = proxy.local_addr().unwrap().to_string();
+        std::thread::spawn(move || {
+            for mut stream in proxy.incoming().flatten() {
+                // The member may close the connection at any time.
+                let _ = stream.read(&mut [0; 1024]);
+                let _ = stream.write_all(b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n");
+            }
+        });
+
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let peer = ("proxied".to_owned(), format!("http://{address}"));
+        let members = vec![builder.initial_cluster_entry(), peer];
+        let member = builder.initial_cluster(members).spawn();
+        wait_for_log(&member, &[&address, "an HTTP server responded", "TCP proxy"]).await;
     })
     .await;
 }

@@ -40,6 +40,11 @@ const HELLO_BYTES_MAX: usize = 1024;
 
 const HEADER_BYTES: usize = 8;
 
+/// The error for a frame that starts with `HTTP/`. As a length, these bytes exceed the maximum.
+const HTTP_RESPONSE: &str = "an HTTP server responded instead of a MetaStore member: members do not \
+    speak HTTP to each other, so the peer URL must lead to a member's peer port, directly or \
+    through a TCP proxy";
+
 /// How often a busy member sends a keepalive. Must be below the shortest progress timeout of the waiting peer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -98,6 +103,9 @@ impl Decoder for FrameDecoder {
         let mut header = &buffer[..HEADER_BYTES];
         let length = header.get_u32_le() as usize;
         let checksum = header.get_u32_le();
+        if buffer.starts_with(b"HTTP/") {
+            return Err(invalid(HTTP_RESPONSE.to_owned()));
+        }
         if length > self.message_bytes_max {
             return Err(invalid(format!("frame too large: {length} bytes")));
         }
