@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::select_ok;
 use futures::stream::FuturesUnordered;
 use http::{HeaderMap, Request, StatusCode, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use metastore_api::http_endpoints::{
-    CLUSTER_ID_HEADER, DOWNGRADE_ENABLED_PATH, HttpMember, MEMBERS_PATH, STORAGE_INTACT_HEADER,
-    VERSION_PATH,
+    CLUSTER_ID_HEADER, DOWNGRADE_ENABLED_PATH, HttpMember, LINEARIZABLE_HEADER, MEMBERS_PATH,
+    STALE_READ_HEADER, STORAGE_INTACT_HEADER, VERSION_PATH,
 };
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::ids;
@@ -31,6 +30,8 @@ use crate::discovery::{DiscoveryError, dns, registry};
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a joining member retries peers that do not respond.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause between attempts to join a cluster that has no quorum.
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Size limit for a peer's response. Far more than any member list needs.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
@@ -169,19 +170,12 @@ async fn check_not_bootstrapped(
     seeds: &[SeedMember],
 ) -> Result<(), BootstrapError> {
     let peers = seeds.iter().filter(|seed| seed.id != local_id);
-    let requests: Vec<_> = peers
-        .flat_map(|seed| &seed.peer_urls)
-        .map(|url| Box::pin(fetch_members(dialer, url)))
-        .collect();
-    if requests.is_empty() {
-        return Ok(());
-    }
-    // The first response wins. In a new cluster, no member can respond yet.
-    let Ok(((_, members), _)) = select_ok(requests).await else {
-        return Ok(());
-    };
+    // In a new cluster, no member can respond yet. A stale list is no reason to wait, because the
+    // others may need this member for their quorum.
+    let lists = fetch_member_lists(dialer, peers).await.unwrap_or_default();
+    let mut members = lists.iter().flat_map(|list| &list.members);
     let has_started =
-        members.iter().any(|member| member.id == local_id.0 && !member.client_urls.is_empty());
+        members.any(|member| member.id == local_id.0 && !member.client_urls.is_empty());
     if has_started {
         return Err(BootstrapError::Configuration(format!(
             "member {local_id:x} has already been bootstrapped (name \"{}\"): its data directory is gone; \
@@ -193,7 +187,7 @@ async fn check_not_bootstrapped(
 }
 
 /// Joins an existing cluster. Retries after a timeout, because a NetworkPolicy drops a new Pod's packets until the CNI
-/// catches up.
+/// catches up. Waits indefinitely while the cluster responds but has no quorum.
 async fn join(
     config: &Config,
     dialer: &PeerDialer,
@@ -210,35 +204,40 @@ async fn join(
             {
                 tracing::warn!(%error, "failed to join the cluster; retrying");
             }
-            result => return result,
+            Ok(None) => {
+                tracing::warn!(
+                    "waiting to join the cluster: it has no quorum, so no member can confirm that \
+                     this member has never run before; start the other members"
+                );
+                tokio::time::sleep(JOIN_RETRY_INTERVAL).await;
+            }
+            Ok(Some(identity)) => return Ok(identity),
+            Err(error) => return Err(error),
         }
     }
 }
 
+/// Returns `None` if the peers only have stale member lists. Such a list may not show that this
+/// member has run before. It would then vote without the entries that it had acknowledged.
 async fn try_join(
     config: &Config,
     dialer: &PeerDialer,
     initial_cluster: &InitialCluster,
     seeds: &[SeedMember],
-) -> Result<Identity, BootstrapError> {
-    let mut failures = Vec::new();
-    for seed in seeds.iter().filter(|seed| seed.name != config.name) {
-        for peer_url in &seed.peer_urls {
-            match fetch_members(dialer, peer_url).await {
-                Ok((cluster_id, members)) => {
-                    let identity =
-                        identity_from_members(&config.name, initial_cluster, cluster_id, &members)?;
-                    check_versions(dialer, identity.member_id, &members).await?;
-                    return Ok(identity);
-                }
-                Err(error) => failures.push(format!("{peer_url}: {error}")),
-            }
+) -> Result<Option<Identity>, BootstrapError> {
+    let peers = seeds.iter().filter(|seed| seed.name != config.name);
+    for list in fetch_member_lists(dialer, peers).await? {
+        let PeerMemberList { cluster_id, members, is_stale } = list;
+        let identity = identity_from_members(&config.name, initial_cluster, cluster_id, &members)?;
+
+        // Of two members, the peer is in every quorum, so it lacks no committed entry. It may also
+        // have no quorum without this member, if this member was added by etcd.
+        if !is_stale || members.len() == 2 {
+            check_versions(dialer, identity.member_id, &members).await?;
+            return Ok(Some(identity));
         }
     }
-    if failures.is_empty() {
-        failures.push("--initial-cluster lists no other member".to_owned());
-    }
-    Err(BootstrapError::Peers(failures.join("; ")))
+    Ok(None)
 }
 
 /// Finds this member in the cluster's list, by the peer URLs that `--initial-cluster` gives for its name. As in etcd,
@@ -440,12 +439,45 @@ pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_url
     }
 }
 
-/// Fetches the cluster id and member list from a peer.
-async fn fetch_members(
+/// A peer's view of the cluster.
+struct PeerMemberList {
+    cluster_id: u64,
+    members: Vec<HttpMember>,
+    /// Whether the peer failed to confirm the list with a quorum.
+    is_stale: bool,
+}
+
+/// Asks all `peers` at once. Returns the first current list, or else all stale ones.
+async fn fetch_member_lists(
     dialer: &PeerDialer,
-    peer_url: &str,
-) -> Result<(u64, Vec<HttpMember>), BoxError> {
-    let (_, headers, body) = fetch(dialer, peer_url, MEMBERS_PATH).await?;
+    peers: impl Iterator<Item = &SeedMember>,
+) -> Result<Vec<PeerMemberList>, BootstrapError> {
+    let request = async |url: &String| {
+        fetch_members(dialer, url).await.map_err(|error| format!("{url}: {error}"))
+    };
+    let mut responses: FuturesUnordered<_> =
+        peers.flat_map(|peer| &peer.peer_urls).map(request).collect();
+    if responses.is_empty() {
+        return Err(BootstrapError::Peers("--initial-cluster lists no other member".to_owned()));
+    }
+
+    let (mut stale_lists, mut failures) = (Vec::new(), Vec::new());
+    while let Some(response) = responses.next().await {
+        match response {
+            Ok(list) if list.is_stale => stale_lists.push(list),
+            Ok(list) => return Ok(vec![list]),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    if stale_lists.is_empty() {
+        return Err(BootstrapError::Peers(failures.join("; ")));
+    }
+    Ok(stale_lists)
+}
+
+async fn fetch_members(dialer: &PeerDialer, peer_url: &str) -> Result<PeerMemberList, BoxError> {
+    let request = Request::get(MEMBERS_PATH).header(LINEARIZABLE_HEADER, "true");
+    let (_, headers, body) = send(dialer, peer_url, request).await?;
     let cluster_id = headers
         .get(CLUSTER_ID_HEADER)
         .and_then(|value| value.to_str().ok())
@@ -455,7 +487,7 @@ async fn fetch_members(
     if members.is_empty() {
         return Err("the cluster is not formed yet".into());
     }
-    Ok((cluster_id, members))
+    Ok(PeerMemberList { cluster_id, members, is_stale: headers.contains_key(STALE_READ_HEADER) })
 }
 
 async fn fetch(
@@ -463,9 +495,17 @@ async fn fetch(
     peer_url: &str,
     path: &str,
 ) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
+    send(dialer, peer_url, Request::get(path)).await
+}
+
+async fn send(
+    dialer: &PeerDialer,
+    peer_url: &str,
+    request: http::request::Builder,
+) -> Result<(StatusCode, HeaderMap, Bytes), BoxError> {
     let url = ListenUrl::parse(peer_url)?;
     let host = if url.is_unix() { "localhost" } else { url.authority() };
-    let request = Request::get(path).header(header::HOST, host).body(Empty::<Bytes>::new())?;
+    let request = request.header(header::HOST, host).body(Empty::<Bytes>::new())?;
     let exchange = async {
         let stream = dialer.dial(&peer_address(&url)).await?;
         let (mut sender, connection) =

@@ -305,8 +305,8 @@ pub async fn serve_peer_http(
         let http_endpoints = http_endpoints.clone();
         tasks.push_back(tokio::spawn(async move {
             let service = service_fn(move |request| {
-                let response = http_endpoints.handle_peer(&request);
-                std::future::ready(Ok::<_, Infallible>(response))
+                let http_endpoints = http_endpoints.clone();
+                async move { Ok::<_, Infallible>(http_endpoints.handle_peer(&request).await) }
             });
             // An error only ends this connection.
             let _ = hyper::server::conn::http1::Builder::new()

@@ -523,3 +523,64 @@ async fn a_membership_change_succeeds_despite_a_lost_response() {
     })
     .await;
 }
+
+/// Adds a voter through `via` without starting it. Returns a builder that joins `members`.
+async fn add_unstarted_voter(via: &Member, members: &[Member]) -> MemberBuilder {
+    let builder = MemberBuilder::new(Binary::MetaStore).name("added");
+    let request = pb::MemberAddRequest { peer_ur_ls: vec![builder.peer_url()], is_learner: false };
+    let client = via.client();
+    retry("the member is added", CHANGE_TIMEOUT, || async {
+        client.cluster.clone().member_add(request.clone()).await
+    })
+    .await;
+
+    let builders = members.iter().map(Member::builder).chain([&builder]);
+    let peers = builders.map(MemberBuilder::initial_cluster_entry).collect();
+    builder.joining(peers)
+}
+
+/// The only running peer has been down since before the voter first started.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wiped_voter_cannot_rejoin_through_a_lagging_peer() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        let builder = add_unstarted_voter(&cluster.members[2], &cluster.members).await;
+        cluster.members[2].terminate().await;
+        let mut wiped = builder.start().await;
+        cluster.members[0].client().put("acknowledged", "1").await.unwrap();
+
+        cluster.members[0].kill();
+        cluster.members[1].kill();
+        wiped.kill();
+        std::fs::remove_dir_all(wiped.data_dir()).unwrap();
+        cluster.members[2].respawn();
+        wait_for_log(&cluster.members[2], 1, &["serving the web UI"]).await;
+        wiped.respawn();
+        wait_for_log(&wiped, 1, &["waiting to join the cluster"]).await;
+        assert!(!wiped.data_dir().join("member/identity.json").exists());
+
+        cluster.restart_all().await;
+        let status = wiped.wait_for_exit("it has run before", CHANGE_TIMEOUT).await;
+        assert!(!status.success() && wiped.log().contains("has already been bootstrapped"));
+        assert!(cluster.members[2].client().get("acknowledged").await.unwrap().0.is_some());
+    })
+    .await;
+}
+
+/// etcd counts a new voter at once, so the imported member has no quorum until the voter joins.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn a_second_voter_that_etcd_added_can_join() {
+    with_test_timeout(async {
+        let mut etcd = Member::start(Binary::Etcd).await;
+        etcd.client().put("key", "value").await.unwrap();
+        let builder = add_unstarted_voter(&etcd, std::slice::from_ref(&etcd)).await;
+        etcd.terminate().await;
+
+        let first = etcd.builder().clone().binary(Binary::MetaStore).spawn();
+        wait_for_log(&first, 1, &["serving the web UI"]).await;
+        let second = builder.start().await;
+        assert!(second.client().get("key").await.unwrap().0.is_some());
+    })
+    .await;
+}

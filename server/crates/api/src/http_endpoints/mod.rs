@@ -6,7 +6,7 @@ mod metrics;
 mod ui_data;
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use http::{Method, Request, StatusCode, header};
 use metastore_grpc::http_response::{
@@ -27,6 +27,12 @@ pub const MEMBERS_PATH: &str = "/members";
 pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
 /// Peer response header that is set unless the member has detected storage corruption.
 pub const STORAGE_INTACT_HEADER: &str = "x-metastore-storage-intact";
+/// Request header that asks for a linearizable read of [`MEMBERS_PATH`].
+pub const LINEARIZABLE_HEADER: &str = "x-metastore-linearizable";
+/// Response header that is set if that read failed, and the list may be out of date.
+pub const STALE_READ_HEADER: &str = "x-metastore-stale-read";
+/// How long that read may take. A joining member waits five seconds for the response.
+const MEMBERS_READ_TIMEOUT: Duration = Duration::from_secs(3);
 const SERVER_VERSION_HEADER: &str = "x-server-version";
 
 /// A member as listed by `/members` on the peer port, in etcd's format.
@@ -88,7 +94,7 @@ impl HttpEndpoints {
     }
 
     /// Handles a request on a peer port.
-    pub fn handle_peer<B>(&self, request: &Request<B>) -> HttpResponse {
+    pub async fn handle_peer<B>(&self, request: &Request<B>) -> HttpResponse {
         let mut response = match request.uri().path() {
             VERSION_PATH | DOWNGRADE_ENABLED_PATH | MEMBERS_PATH
                 if request.method() != Method::GET =>
@@ -97,6 +103,9 @@ impl HttpEndpoints {
             }
             VERSION_PATH => self.version(),
             DOWNGRADE_ENABLED_PATH => self.downgrade_enabled(),
+            MEMBERS_PATH if request.headers().contains_key(LINEARIZABLE_HEADER) => {
+                self.linearizable_members().await
+            }
             MEMBERS_PATH => self.members(),
             "/raft/probing" => {
                 let body = format!(r#"{{"OK":true,"Now":"{}"}}"#, timestamp(SystemTime::now()));
@@ -135,6 +144,21 @@ impl HttpEndpoints {
         let member_list = self.member.member_list.current();
         let enabled = member_list.downgrade_target.is_some().to_string();
         text(StatusCode::OK, "text/plain", enabled)
+    }
+
+    async fn linearizable_members(&self) -> HttpResponse {
+        // A new cluster has no quorum until the members that send this request have started.
+        let is_formed = !self.member.member_list.current().members.is_empty();
+        let read = self.member.replication.catch_up_with_leader();
+        let is_current = is_formed
+            && matches!(tokio::time::timeout(MEMBERS_READ_TIMEOUT, read).await, Ok(Ok(())));
+
+        let mut response = self.members();
+        if !is_current {
+            let value = header::HeaderValue::from_static("true");
+            response.headers_mut().insert(STALE_READ_HEADER, value);
+        }
+        response
     }
 
     fn members(&self) -> HttpResponse {
