@@ -18,6 +18,7 @@ mod from_etcd;
 mod memory;
 mod offline;
 mod older_etcd;
+mod recover;
 mod stream;
 mod users;
 

@@ -120,7 +120,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     (
         "metastoreutl",
-        "proto revision-model store lease auth raft-log consensus options data-directory etcd-files",
+        "proto revision-model store lease auth raft-log consensus options data-directory etcd-files \
+         watch tokens replication keyspace member",
     ),
     ("metastorectl", "proto revision-model network client"),
     ("history", "proto revision-model network etcd-format object-stores client"),

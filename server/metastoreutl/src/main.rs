@@ -9,6 +9,7 @@ mod overlay;
 mod print;
 mod progress;
 mod records;
+mod recover;
 mod restore;
 mod status;
 #[cfg(test)]
@@ -117,6 +118,18 @@ enum Command {
         /// Raft log (WAL) directory (default: in the data directory)
         #[arg(long)]
         wal_dir: Option<PathBuf>,
+    },
+    /// Reports what can be salvaged from the data directories of one cluster, and writes it as a snapshot
+    Recover {
+        /// Data directories of stopped members; they are not modified
+        #[arg(required = true)]
+        data_dir: Vec<PathBuf>,
+        /// Raft log (WAL) directory; repeat it for each member that has one
+        #[arg(long)]
+        wal_dir: Vec<PathBuf>,
+        /// Snapshot file to create (default: only report)
+        #[arg(long, value_name = "FILE")]
+        output: Option<PathBuf>,
     },
     /// Converts an etcd data directory to MetaStore, or a snapshot to an etcd data directory
     Migrate(MigrateArguments),
@@ -271,6 +284,9 @@ fn execute(cli: CommandLine) -> Result<(), Failure> {
         }
         Command::Inspect { path, wal_dir } => data_directory::inspect(&path, wal_dir.as_deref()),
         Command::Verify { path, wal_dir } => verify::run(&path, wal_dir.as_deref()),
+        Command::Recover { data_dir, wal_dir, output } => {
+            recover::run(&data_dir, &wal_dir, output.as_deref())
+        }
         Command::Migrate(arguments) => migrate::run(&arguments),
         Command::Version => {
             print_line(format!("metastoreutl version: {}", version::METASTORE_VERSION));

@@ -79,7 +79,7 @@ impl Overlay {
 }
 
 /// Takes the Raft log's lock without creating or writing its file.
-fn lock_shared(log_directory: &Path) -> io::Result<Option<File>> {
+pub(super) fn lock_shared(log_directory: &Path) -> io::Result<Option<File>> {
     // A member cannot be running without this file. If it is unreadable, the copy fails.
     let Ok(file) = File::open(log_directory.join("lock")) else {
         return Ok(None);
@@ -95,7 +95,7 @@ fn lock_shared(log_directory: &Path) -> io::Result<Option<File>> {
 }
 
 /// Copies a directory, if it exists.
-fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
     let entries = match fs::read_dir(source) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,

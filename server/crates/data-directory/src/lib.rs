@@ -15,6 +15,7 @@
 //! defines the formats, and the `member` crate applies Raft commands.
 
 pub mod applied_position;
+pub mod copies;
 pub mod engines;
 pub mod file_system;
 pub mod health;

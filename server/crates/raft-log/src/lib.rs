@@ -37,6 +37,7 @@ mod log;
 pub mod record;
 mod recovery;
 pub mod repair;
+pub mod salvage;
 pub mod segment;
 mod shared;
 #[cfg(feature = "simulation")]

@@ -132,7 +132,7 @@ impl SegmentHeader {
         bytes
     }
 
-    fn decode(bytes: &[u8; HEADER_BYTES as usize], path: &Path) -> Result<Self, LogError> {
+    pub fn decode(bytes: &[u8; HEADER_BYTES as usize], path: &Path) -> Result<Self, LogError> {
         let is_intact = |bytes: &[u8; HEADER_BYTES as usize]| {
             crc32c::crc32c(&bytes[..CRC_OFFSET]) == u32_at(bytes, CRC_OFFSET)
         };

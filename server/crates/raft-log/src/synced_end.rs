@@ -66,3 +66,9 @@ impl SyncedEnd {
         Ok(())
     }
 }
+
+/// Decodes the file's contents. Returns `None` if they are damaged.
+pub(crate) fn decode(bytes: &[u8]) -> Option<SegmentOffset> {
+    let is_valid = bytes.len() >= FILE_BYTES && crc32c::crc32c(&bytes[..16]) == u32_at(bytes, 16);
+    is_valid.then(|| (u64_at(bytes, 0), u64_at(bytes, 8)))
+}

@@ -1,0 +1,245 @@
+//! `recover`: builds a snapshot from what is readable in the data directories of one cluster.
+//!
+//! ```text
+//! examine ─► stores and snapshots ─► choose the one that the entries extend furthest
+//!        └─► log entries ─► history ─┘    └─► rebuild it if damaged ─► replay ─► export
+//! ```
+
+mod examine;
+mod history;
+mod rebuild;
+mod replay;
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use metastore_etcd_files::export::{FileReceiver, export};
+use metastore_raft_log::LogPosition;
+use metastore_store::SharedEngine;
+use sha2::{Digest, Sha256};
+use tempfile::NamedTempFile;
+
+use self::examine::{Directory, StoreCopy, describe, entry_count};
+use self::history::History;
+use self::replay::Recovered;
+use crate::print::print_line;
+use crate::{Failure, progress};
+
+pub(super) fn run(
+    paths: &[PathBuf],
+    wal_directories: &[PathBuf],
+    output: Option<&Path>,
+) -> Result<(), Failure> {
+    let output = output.map(|path| Output::create(path, paths.iter().chain(wal_directories)));
+    let output = output.transpose()?;
+    let directories = progress::spin("Examining", || examine::all(paths, wal_directories))?;
+    let history = History::new(&directories)?;
+
+    let mut ends = Vec::new();
+    for directory in &directories {
+        let own_history = History::new(std::slice::from_ref(directory))?;
+        let starts = directory.usable_copies().map(|copy| copy.position).chain([None]);
+        let end = starts.map(|start| own_history.end_from(start)).max().flatten();
+        directory.report.iter().for_each(print_line);
+        print_line(format!("  its own files reach {}\n", describe(end)));
+        ends.push((directory, end, end == own_history.newest));
+    }
+
+    let (recovered, failures) = progress::spin("Recovering", || recover(&directories, &history));
+    failures.iter().for_each(print_line);
+    let recovered = recovered.ok_or_else(|| {
+        Failure::error(
+            "nothing can be recovered: no store or snapshot is usable, and no log begins with the \
+             first entry; add another member's directory, or restore a backup",
+        )
+    })?;
+
+    print_choice(&ends, &recovered);
+    print_result(&directories, &history, &recovered);
+    match output {
+        Some(output) => progress::spin("Writing", || output.write(&recovered.store.engine))
+            .map(|path| print_line(format!("Wrote {}", path.display())))?,
+        None => print_line("Nothing was written: --output FILE writes the snapshot"),
+    }
+    Ok(())
+}
+
+/// Recovers from the copy that reaches furthest. Also describes the attempts that failed.
+fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovered>, Vec<String>) {
+    // `None` is an empty store, which needs the log from its first entry.
+    let copies = directories.iter().flat_map(Directory::usable_copies).map(Some).chain([None]);
+    let position = |copy: Option<&StoreCopy>| copy.and_then(|copy| copy.position);
+    let mut candidates: Vec<_> =
+        copies.map(|copy| (history.end_from(position(copy)), copy)).collect();
+    candidates.retain(|(end, _)| end.is_some());
+    candidates.sort_by_key(|(end, copy)| {
+        let doubts = copy.map_or((false, false), |copy| (copy.is_suspect, copy.is_damaged));
+        (Reverse(*end), doubts, Reverse(position(*copy)))
+    });
+
+    let (mut best, mut failures) = (None::<Recovered>, Vec::new());
+    for (end, copy) in candidates {
+        if best.as_ref().is_some_and(|best| best.damage.is_empty() || end < best.end) {
+            break;
+        }
+        match replay::run(copy, history) {
+            Ok(recovered) if best.is_none() || recovered.damage.is_empty() => {
+                best = Some(recovered)
+            }
+            Ok(_) => {}
+            Err(failure) => {
+                failures.push(format!(
+                    "Cannot use {}: {}",
+                    replay::source_name(copy),
+                    failure.text
+                ));
+            }
+        }
+    }
+    (best, failures)
+}
+
+/// Names the directory with the newest data, and the survivor by the rule in
+/// `docs/reference/maintenance.md`. Each directory comes with the position that its own files
+/// reach, and whether that is all that it knows of.
+fn print_choice(ends: &[(&Directory, Option<LogPosition>, bool)], recovered: &Recovered) {
+    let mut ranked = ends.to_vec();
+    ranked.sort_by_key(|(directory, end, _)| (Reverse(*end), !directory.is_intact));
+    if let Some((newest, ..)) = ranked.first() {
+        print_line(format!("Newest data: {}", newest.path.display()));
+    }
+
+    let voters = recovered.voter_sets.last();
+    let survivor = ranked.iter().find(|(directory, _, has_no_gap)| {
+        let is_voter = voters.is_some_and(|voters| voters.contains(&directory.member_id.0));
+        is_voter && directory.is_intact && *has_no_gap
+    });
+    let survivor =
+        survivor.map_or("none".into(), |(directory, ..)| directory.path.to_string_lossy());
+    print_line(format!("Survivor (the intact voter with the highest Raft index): {survivor}"));
+}
+
+fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Recovered) {
+    let Recovered { end, source, replayed, uncommitted, revision, .. } = recovered;
+    print_line(format!(
+        "Recovered: revision {revision} at {}, from {source} and {replayed} log entries",
+        describe(*end)
+    ));
+    if *uncommitted > 0 {
+        print_line(format!(
+            "Included: the last {uncommitted} entries, which are not known to be committed, but may \
+             have been acknowledged"
+        ));
+    }
+
+    let mut lost = recovered.damage.clone();
+    if *end < history.newest {
+        lost.push(format!(
+            "all later entries, up to {}, because entry {} is missing; {} of them are readable, \
+             but cannot be applied without it",
+            describe(history.newest),
+            entry_count(*end) + 1,
+            history.count_after(*end)
+        ));
+    }
+
+    let mut uncertain = Vec::from_iter(unexamined_quorum(directories, recovered));
+    if recovered.is_suspect {
+        uncertain.push(format!("{source} may have failed a hash comparison, and hold wrong data"));
+    }
+
+    lost.iter().for_each(|text| print_line(format!("Lost: {text}")));
+    uncertain.iter().for_each(|text| print_line(format!("Uncertain: {text}")));
+    print_line(match (lost.is_empty(), uncertain.is_empty()) {
+        (true, true) => "Result: complete",
+        (true, false) => "Result: POSSIBLY INCOMPLETE",
+        (false, _) => "Result: INCOMPLETE",
+    });
+}
+
+/// A quorum stores every acknowledged write. So none is missing if the voters whose newest entries
+/// are unknown cannot form a quorum. Otherwise, this returns a warning that names them.
+fn unexamined_quorum(directories: &[Directory], recovered: &Recovered) -> Option<String> {
+    let known = directories.iter().filter(|directory| directory.has_intact_end);
+    let known: BTreeSet<u64> = known.map(|directory| directory.member_id.0).collect();
+
+    recovered.voter_sets.iter().find_map(|voters| {
+        let unknown: Vec<_> = voters.difference(&known).map(|id| format!("{id:x}")).collect();
+        (2 * unknown.len() > voters.len()).then(|| {
+            format!(
+                "newer writes may have been acknowledged: the end of the Raft log is missing or \
+                 was not examined for {} of {} voters ({})",
+                unknown.len(),
+                voters.len(),
+                unknown.join(", ")
+            )
+        })
+    })
+}
+
+/// The snapshot file. It gets its name only when it is whole and durable.
+struct Output {
+    path: PathBuf,
+    directory: PathBuf,
+    file: BufWriter<NamedTempFile>,
+    digest: Sha256,
+}
+
+impl Output {
+    fn create<'a>(path: &Path, inputs: impl Iterator<Item = &'a PathBuf>) -> Result<Self, Failure> {
+        let failure =
+            |reason: String| Failure::error(format!("--output {}: {reason}", path.display()));
+        if path.symlink_metadata().is_ok() {
+            return Err(failure("the file exists; choose another name".to_owned()));
+        }
+
+        let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = fs::canonicalize(parent.unwrap_or(Path::new(".")));
+        let directory = directory.map_err(|error| failure(error.to_string()))?;
+        if let Some(input) =
+            inputs.flat_map(fs::canonicalize).find(|input| directory.starts_with(input))
+        {
+            return Err(failure(format!("it must be outside the input {}", input.display())));
+        }
+
+        let file = NamedTempFile::new_in(&directory).map_err(|error| failure(error.to_string()))?;
+        Ok(Self {
+            path: path.to_owned(),
+            directory,
+            file: BufWriter::new(file),
+            digest: Sha256::new(),
+        })
+    }
+
+    fn write(mut self, engine: &SharedEngine) -> Result<PathBuf, Failure> {
+        let path = self.path.clone();
+        let failure =
+            |reason: String| Failure::error(format!("cannot write {}: {reason}", path.display()));
+        export(engine, &mut self).map_err(|error| failure(error.to_string()))?;
+        self.finish().map_err(|error| failure(error.to_string()))?;
+        Ok(path)
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        self.file.write_all(&self.digest.finalize())?;
+        let file = self.file.into_inner().map_err(io::IntoInnerError::into_error)?;
+        file.as_file().sync_all()?;
+
+        file.persist_noclobber(&self.path)?;
+        File::open(&self.directory)?.sync_all()
+    }
+}
+
+impl FileReceiver for Output {
+    fn begin(&mut self, _file_bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.digest.update(bytes);
+        self.file.write_all(bytes)
+    }
+}

@@ -1,0 +1,163 @@
+//! Applies log entries to a temporary copy of a store, with the server's state machine.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use metastore_consensus::state_machine::{CommittedEntry, EntryPayload, StateMachine as _};
+use metastore_data_directory::engines::{EngineDirectory, EngineKind};
+use metastore_keyspace::{State, StateOptions};
+use metastore_member::StateMachine;
+use metastore_proto::{MemberId, peer};
+use metastore_raft_log::LogPosition;
+use metastore_raft_log::salvage::SalvagedEntry;
+use metastore_replication::PendingRequests;
+use metastore_store::engine::RowParts;
+use metastore_store::{SharedEngine, StoreOptions};
+use metastore_tokens::TokenProvider;
+use metastore_watch::HubOptions;
+use prost::Message;
+use tempfile::TempDir;
+
+use super::examine::{StoreCopy, TemporaryStore};
+use super::history::History;
+use super::rebuild::{self, Losses};
+use crate::Failure;
+
+/// Entries per batch. With requests of the default maximum size, that is 100 MB.
+const BATCH_ENTRIES: usize = 64;
+
+/// A store with all entries applied.
+pub(super) struct Recovered {
+    pub store: TemporaryStore,
+    /// What the entries were applied to.
+    pub source: String,
+    /// See [`StoreCopy::is_suspect`].
+    pub is_suspect: bool,
+    pub end: Option<LogPosition>,
+    pub revision: i64,
+    /// The number of applied entries.
+    pub replayed: usize,
+    /// How many of them are not known to be committed.
+    pub uncommitted: usize,
+    /// The last committed set of voters, and all later ones.
+    pub voter_sets: Vec<BTreeSet<u64>>,
+    /// Describes what was unreadable in the store.
+    pub damage: Vec<String>,
+}
+
+pub(super) fn source_name(copy: Option<&StoreCopy>) -> String {
+    copy.map_or("an empty store".to_owned(), |copy| copy.path.display().to_string())
+}
+
+/// Applies the history to `copy`, or to an empty store.
+pub(super) fn run(copy: Option<&StoreCopy>, history: &History<'_>) -> Result<Recovered, Failure> {
+    let mut store = TemporaryStore::open(copy.map(|copy| &*copy.path))?;
+    let mut losses = Losses::default();
+    if copy.is_some_and(|copy| copy.is_damaged) {
+        let rebuilt = TemporaryStore::open(None)?;
+        losses = rebuild::run(&store.engine, &rebuilt.engine)?;
+        store = rebuilt;
+    }
+
+    let scratch = TempDir::new()?;
+    let machine = open_state_machine(&store.engine, &scratch)?;
+    let start = machine.applied();
+    let entries = history.entries_from(start.position);
+    let mut voter_sets = voters(peer::StoredMembership::decode(start.membership)?.membership);
+    for batch in entries.chunks(BATCH_ENTRIES) {
+        for stored in apply(&machine, batch)? {
+            let index = stored.position.map(|position| position.index);
+            if index <= history.committed.map(|position| position.index.0) {
+                voter_sets.clear();
+            }
+            voter_sets.extend(voters(stored.membership));
+        }
+    }
+
+    let committed = history.committed;
+    Ok(Recovered {
+        source: source_name(copy),
+        is_suspect: copy.is_some_and(|copy| copy.is_suspect),
+        end: machine.applied().position,
+        revision: machine.keyspace().reader().revision(),
+        replayed: entries.len(),
+        uncommitted: entries.iter().filter(|entry| Some(entry.position) > committed).count(),
+        voter_sets,
+        damage: describe_losses(losses, &store.engine, entries.len())?,
+        store,
+    })
+}
+
+fn open_state_machine(engine: &SharedEngine, scratch: &TempDir) -> Result<StateMachine, Failure> {
+    // None of the options changes the effect of an entry.
+    let store = StoreOptions::default();
+    let options = StateOptions {
+        watches: HubOptions::default(),
+        metadata_cache_bytes: store.metadata_cache_bytes,
+        deletion_bytes_max: store.deletion_bytes_max,
+        quota_bytes: None,
+        warning_apply_duration: Duration::MAX,
+        election_timeout: Duration::from_secs(1),
+        lease_checkpoints: false,
+        bcrypt_cost: 10,
+    };
+    let state =
+        State::open(engine.clone(), TokenProvider::None, None, PendingRequests::new(1), options)?;
+
+    let no_snapshots = EngineDirectory::new(EngineKind::RocksDb, scratch.path())?;
+    Ok(StateMachine::open(MemberId(0), no_snapshots, Arc::new(state), PendingRequests::new(1))?)
+}
+
+/// Applies a batch, and returns its membership changes.
+fn apply(
+    machine: &StateMachine,
+    batch: &[&SalvagedEntry],
+) -> Result<Vec<peer::StoredMembership>, Failure> {
+    let (mut entries, mut memberships) = (Vec::new(), Vec::new());
+    for entry in batch {
+        let position = entry.position;
+        let encoded = entry.read().map_err(|error| Failure::error(error.full_message()))?;
+        let peer::EntryPayload { command, membership } = peer::EntryPayload::decode(encoded)?;
+
+        let payload = if membership.is_some() {
+            let position =
+                Some(peer::LogPosition { term: position.term.0, index: position.index.0 });
+            memberships.push(peer::StoredMembership { position, membership });
+            EntryPayload::Membership(command.unwrap_or_default())
+        } else {
+            command.map_or(EntryPayload::Blank, EntryPayload::Command)
+        };
+        entries.push(CommittedEntry { position, payload, responder: None });
+    }
+
+    let encoded = memberships.iter().map(|stored| Bytes::from(stored.encode_to_vec()));
+    machine.apply(entries, encoded.collect())?;
+    Ok(memberships)
+}
+
+fn voters(membership: Option<peer::Membership>) -> Vec<BTreeSet<u64>> {
+    let sets = membership.unwrap_or_default().configurations.into_iter();
+    sets.map(|set| set.voters.into_iter().collect()).collect()
+}
+
+fn describe_losses(
+    Losses { keys, mut other }: Losses,
+    engine: &SharedEngine,
+    replayed: usize,
+) -> Result<Vec<String>, Failure> {
+    for key in keys {
+        // A later entry may have written the key again.
+        let is_rewritten = engine.get_latest(&key, RowParts::Metadata)?.is_some();
+        let part = if is_rewritten { "an overwritten value of the key" } else { "the key" };
+        other.push(format!("{part} {}", key.escape_ascii()));
+    }
+
+    if !other.is_empty() && replayed > 0 {
+        other.push(format!(
+            "possibly the effect of some of the {replayed} log entries, if they depend on this data"
+        ));
+    }
+    Ok(other)
+}
