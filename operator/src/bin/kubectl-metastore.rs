@@ -230,7 +230,7 @@ enum Verb {
     Verify(TaskOptions),
     /// Recover from permanent quorum loss using one surviving member. Writes that it has not received are lost.
     Recover {
-        /// The surviving member. Choose the one with the highest revision.
+        /// The intact voter with the highest Raft index. If you choose another, the operator names it.
         #[arg(long)]
         survivor: String,
         /// The cluster ID, as shown by `status`, to confirm that you accept the data loss.

@@ -79,8 +79,12 @@ export async function show({ main, parameters, signal, reportError, status, isRe
             "If the operator manages this cluster, skip the other steps and see",
             command("kubectl metastore recover --help"),
           ],
+          [
+            "Choose the intact voter with the highest Raft index. To see each member's index, run",
+            command("metastorectl endpoint status -w table"),
+          ],
           ["Stop all other members, and make sure that they cannot start again."],
-          ["Restart the voter with the highest revision with", command("--force-new-cluster")],
+          ["Restart the chosen voter with", command("--force-new-cluster")],
           ["Remove that flag, or the next restart removes all other members again."],
           ["Add new members, with empty data directories."],
         ]),
