@@ -98,8 +98,8 @@ async fn a_new_member_catches_up_with_at_most_two_snapshots_while_clients_write(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow"]
 async fn a_follower_catches_up_behind_a_slow_proxy() {
-    const BYTES_PER_SECOND: u32 = 400_000;
-    const TIMEOUT: Duration = Duration::from_secs(25);
+    const BYTES_PER_SECOND: u32 = 200_000;
+    const TIMEOUT: Duration = Duration::from_secs(40);
     with_test_timeout(async {
         let options = ClusterOptions { link: Some(Link::default()), ..options() };
         let mut cluster = Cluster::start_with_options(options, 3).await;
