@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
+mod log_output;
 mod metrics;
 
 mod dashboards;

@@ -1,7 +1,7 @@
 //! The `metastore` binary.
 
 use std::ffi::{c_int, c_long};
-use std::io::{self, Write};
+use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 use std::thread;
@@ -120,8 +120,7 @@ fn run_preserving_ownership(config: Config) -> Result<(), RunError> {
 /// Re-executes the same command line. The process id stays the same, so this needs no supervisor and does not count
 /// against a supervisor's restart limit. Returns only on failure.
 fn restart() -> io::Error {
-    // `exec` discards buffered output.
-    let _ = io::stdout().flush();
+    log::flush();
     let mut arguments = std::env::args_os();
     match std::env::current_exe() {
         Ok(path) => {
@@ -133,8 +132,7 @@ fn restart() -> io::Error {
 
 /// Exits without running C++ static destructors, which would crash threads that are still reading the store.
 fn exit(status: i32) -> ! {
-    // Errors can no longer be reported.
-    let _ = std::io::stdout().flush();
+    log::flush();
     // SAFETY: `_exit` takes an integer and does not return.
     #[allow(unsafe_code)]
     unsafe {

@@ -33,7 +33,9 @@ pub fn run<C: Parser, O, E: Display>(
         let _ = C::command().print_help();
         return ExitCode::SUCCESS;
     };
-    match start(options) {
+    let outcome = start(options);
+    metastore_telemetry::log::flush();
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error}");

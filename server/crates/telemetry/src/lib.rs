@@ -6,6 +6,8 @@
 pub mod heap_profile;
 #[cfg(target_os = "linux")]
 pub mod init_daemon;
+mod level;
+pub mod line_queue;
 pub mod log;
 pub mod log_rotation;
 pub mod metrics;

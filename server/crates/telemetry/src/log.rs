@@ -2,21 +2,24 @@
 //!
 //! ```text
 //! tracing events ──► ZapLayer ─┐
-//! record(), Notice ────────────┴─► Sink: one line, one write per output
+//! record(), Notice ────────────┴─► Sink ──► one LineQueue and thread per output
 //! ```
 //!
 //! A line is `{"level":"info","ts":"2026-01-02T15:04:05.999999Z","caller":"src/main.rs:7","msg":"…",…}`;
 //! `--log-format=console` has the same content as text. Times are UTC. Failed writes are dropped: a closed pipe must
-//! not stop a member.
+//! not stop a member. An output that blocks loses lines too, once its queue is full.
 //!
 //! Events from third-party crates are capped at `warn`, and their `info` events only appear at level `debug`. `error`
 //! is reserved for what an administrator must fix. A third-party event that repeats is written about once a minute,
 //! except at level `debug`.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::HashSet;
 use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
+use std::os::fd::AsFd as _;
+use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
@@ -28,50 +31,11 @@ use tracing::{Event, Metadata, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
+pub use super::level::Level;
+use super::line_queue::{Item, LineQueue};
 use super::log_rotation::{RotatingFile, RotationOptions};
+use super::metrics::METRICS;
 use super::timestamp::timestamp;
-
-/// A log level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Level {
-    /// Details for debugging.
-    Debug,
-    /// Normal events.
-    Info,
-    /// Unusual events that were handled.
-    Warn,
-    /// Failures that need manual intervention.
-    Error,
-    /// The reason why the process is exiting.
-    Fatal,
-}
-
-impl Level {
-    /// zap's name for the level.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Debug => "debug",
-            Self::Info => "info",
-            Self::Warn => "warn",
-            Self::Error => "error",
-            Self::Fatal => "fatal",
-        }
-    }
-
-    /// Parses zap's level names, case-insensitively.
-    #[must_use]
-    pub fn parse(text: &str) -> Option<Self> {
-        match text.to_ascii_lowercase().as_str() {
-            "debug" => Some(Self::Debug),
-            "info" | "" => Some(Self::Info),
-            "warn" | "warning" => Some(Self::Warn),
-            "error" => Some(Self::Error),
-            "dpanic" | "panic" | "fatal" => Some(Self::Fatal),
-            _ => None,
-        }
-    }
-}
 
 /// `--log-format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -141,10 +105,13 @@ impl Default for LogOptions {
     }
 }
 
+/// How long [`flush`] waits for stalled outputs.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
 static SINK: OnceLock<Arc<Sink>> = OnceLock::new();
 
 /// Opens the outputs and routes all of the process's events to them. Only the first call has an effect. Until then,
-/// [`record`] writes JSON to standard error.
+/// [`record`] writes JSON to standard error. Call [`flush`] before the process exits.
 ///
 /// # Errors
 /// An I/O error, including the path, if a log file cannot be opened. Treat it as fatal.
@@ -153,8 +120,31 @@ pub fn init(options: &LogOptions) -> Result<(), std::io::Error> {
     if SINK.set(Arc::clone(&sink)).is_ok() {
         // Only fails if a test has already installed a subscriber, which then gets the events.
         let _ = tracing_subscriber::registry().with(ZapLayer::new(sink)).try_init();
+        // The default hook would block if standard error is stalled.
+        std::panic::set_hook(Box::new(report_panic));
     }
     Ok(())
+}
+
+/// Waits up to two seconds until all lines are written. Call it before `exit` or `exec`.
+pub fn flush() {
+    if let Some(sink) = SINK.get() {
+        sink.flush();
+    }
+}
+
+fn report_panic(panic: &PanicHookInfo<'_>) {
+    let thread = std::thread::current();
+    let mut text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+    let backtrace = Backtrace::capture();
+    if backtrace.status() == BacktraceStatus::Captured {
+        text.push_str(&format!("stack backtrace:\n{backtrace}"));
+    }
+
+    if let Some(sink) = SINK.get() {
+        sink.stderr.push(text);
+        sink.flush();
+    }
 }
 
 /// The caller's source location, for [`record`].
@@ -171,9 +161,17 @@ pub use __log_here as here;
 pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
     match SINK.get() {
         Some(sink) => sink.write(level, caller, message, fields),
-        None => Sink::open(&LogOptions::default())
-            .expect("the default opens no file")
-            .write(level, caller, message, fields),
+        None if level < Level::Info => {}
+        None => {
+            write_stderr(&format_line(
+                Format::Json,
+                SystemTime::now(),
+                level,
+                caller,
+                message,
+                fields,
+            ));
+        }
     }
 }
 
@@ -182,43 +180,61 @@ pub fn write_stderr(text: &str) {
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
 }
 
-/// Writes to standard output, ignoring errors such as a closed pipe.
-pub fn write_stdout(text: &str) {
-    let mut stdout = std::io::stdout().lock();
-    let _ = stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush());
-}
-
 enum Output {
-    Stderr,
-    Stdout,
     File(File),
     Rotating(RotatingFile),
+}
+
+impl Output {
+    fn start(mut self, format: Format) -> Result<LineQueue, std::io::Error> {
+        LineQueue::start(move |item| {
+            let line = match item {
+                Item::Line(line) => line,
+                Item::Dropped(count) => {
+                    let message = "dropped log lines because this output was blocked";
+                    let fields = [("count", count.into())];
+                    format_line(format, SystemTime::now(), Level::Warn, here!(), message, &fields)
+                }
+            };
+            // A single write keeps lines from interleaving, even in a file shared by two processes.
+            match &mut self {
+                Self::File(file) => drop(file.write_all(line.as_bytes())),
+                Self::Rotating(file) => drop(file.write(line.as_bytes())),
+            }
+        })
+    }
 }
 
 struct Sink {
     threshold: Level,
     format: Format,
-    outputs: Vec<Output>,
+    outputs: Vec<LineQueue>,
+    /// Panics are written here, even if it is not one of the outputs.
+    stderr: LineQueue,
 }
 
 impl Sink {
     fn open(options: &LogOptions) -> Result<Self, std::io::Error> {
-        let outputs = options
-            .outputs
-            .iter()
-            .map(|output| match output {
-                LogOutput::Stderr => Ok(Output::Stderr),
-                LogOutput::Stdout => Ok(Output::Stdout),
-                LogOutput::File(path) => {
-                    open_file(path, options.rotation.as_ref()).map_err(|error| {
-                        // The OS error does not name the file.
-                        let text = format!("open log output {}: {error}", path.display());
-                        std::io::Error::new(error.kind(), text)
-                    })
-                }
-            })
-            .collect::<Result<_, _>>()?;
-        Ok(Self { threshold: options.threshold, format: options.format, outputs })
+        // Duplicate the standard streams, so that a blocked write does not hold their locks.
+        let start_stream = |stream: std::os::fd::BorrowedFd<'_>| {
+            Output::File(stream.try_clone_to_owned()?.into()).start(options.format)
+        };
+        let stderr = start_stream(std::io::stderr().as_fd())?;
+
+        let start_output = |output: &LogOutput| match output {
+            LogOutput::Stderr => Ok(stderr.clone()),
+            LogOutput::Stdout => start_stream(std::io::stdout().as_fd()),
+            LogOutput::File(path) => {
+                let file = open_file(path, options.rotation.as_ref()).map_err(|error| {
+                    // The OS error does not name the file.
+                    let text = format!("open log output {}: {error}", path.display());
+                    std::io::Error::new(error.kind(), text)
+                });
+                file?.start(options.format)
+            }
+        };
+        let outputs = options.outputs.iter().map(start_output).collect::<Result<_, _>>()?;
+        Ok(Self { threshold: options.threshold, format: options.format, outputs, stderr })
     }
 
     fn write(&self, level: Level, caller: &str, message: &str, fields: &[(&str, Value)]) {
@@ -227,18 +243,16 @@ impl Sink {
         }
         let line = format_line(self.format, SystemTime::now(), level, caller, message, fields);
         for output in &self.outputs {
-            // A single write keeps lines from interleaving, even in a file shared by two processes.
-            match output {
-                Output::Stderr => write_stderr(&line),
-                Output::Stdout => write_stdout(&line),
-                Output::File(file) => {
-                    let mut file = file;
-                    let _ = file.write_all(line.as_bytes());
-                }
-                Output::Rotating(file) => {
-                    let _ = file.write(line.as_bytes());
-                }
+            if !output.push(line.clone()) {
+                METRICS.log_lines_dropped.inc();
             }
+        }
+    }
+
+    fn flush(&self) {
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        for output in self.outputs.iter().chain([&self.stderr]) {
+            output.flush(deadline);
         }
     }
 }
@@ -514,6 +528,7 @@ mod tests {
             tracing::info!(target: "other_crate", "not written");
         });
         sink.write(Level::Error, here!(), "by hand", &[("any-name", Value::from(1.5))]);
+        assert!(sink.outputs[0].flush(Instant::now() + Duration::from_secs(60)));
         let text = std::fs::read_to_string(&path).expect("the log exists");
         let lines: Vec<Value> = text
             .lines()

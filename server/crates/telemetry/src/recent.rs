@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use crate::log::Level;
+use crate::level::Level;
 
 const BUCKETS: usize = 40;
 /// Upper bound of the first bucket. Each bound is √2 times the previous one, so the last bucket starts at 26 s.

@@ -89,6 +89,8 @@ metrics! {
             "Address space of the process, in bytes. Most of it occupies no RAM.");
         _ = gauge("process_virtual_memory_max_bytes",
             "Maximum address space of the process, in bytes (`ulimit -v`).");
+        log_lines_dropped: IntCounter = counter("metastore_log_lines_dropped_total",
+            "Log lines that were dropped because an output, such as a pipe, was blocked.");
         scrapes_in_flight: IntGauge = gauge("promhttp_metric_handler_requests_in_flight",
             "In-flight requests for /metrics.");
         scrapes: IntCounterVec = counter("promhttp_metric_handler_requests_total",
