@@ -10,7 +10,25 @@ permissions:
   contents: read
 
 jobs:
+  # As for a release: `make dist` needs the glibc of Debian 12.
+  dist:
+    runs-on: ubuntu-24.04
+    container: rust:1.95.0-bookworm
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make dist
+      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+        with:
+          name: e2e-dist
+          path: target/dist/
+          if-no-files-found: error
+
   e2e:
+    needs: dist
     name: ${{ matrix.name }}
     strategy:
       fail-fast: false
@@ -21,9 +39,9 @@ jobs:
           - name: control-plane
             command: make e2e SUITE=control-plane
           - name: endurance
-            command: make dist; make e2e SUITE=endurance
+            command: make e2e SUITE=endurance
           - name: kind
-            command: make dist; make e2e SUITE=kind ARGUMENTS=charts; make e2e SUITE=kind ARGUMENTS=manifest
+            command: make e2e SUITE=kind ARGUMENTS=charts; make e2e SUITE=kind ARGUMENTS=manifest
           - name: live-migration
             command: make e2e SUITE=live-migration
           - name: object-stores
@@ -35,7 +53,7 @@ jobs:
           - name: operator-ipv6
             command: make e2e SUITE=operator PARTS=core IP_FAMILY=ipv6
           - name: packages
-            command: make dist; make e2e SUITE=packages
+            command: make e2e SUITE=packages
           - name: quick-start
             command: make e2e SUITE=quick-start PROVIDER=kind; make e2e SUITE=quick-start PROVIDER=nodes
           - name: undo
@@ -58,6 +76,10 @@ jobs:
           # RocksDB, Kubernetes and the other external tools.
           cache-directories: ~/.cache/metastore
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: e2e-dist
+          path: target/dist
       # Several suites need root. Setting `shell` explicitly enables pipefail.
       - shell: bash
         env:
