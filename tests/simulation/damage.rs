@@ -256,9 +256,15 @@ pub(crate) fn follower_loses_committed_write(
 
     simulation.member(victim).crash(Crash::Killed);
     if let Some(damage) = damage {
-        simulation.member(leader).crash(Crash::Killed);
         simulation.damage(victim, damage);
         simulation.handle_event(Event::Start { member: victim });
+        // The follower gives up its log with a damaged store, but only while there is a leader.
+        if damage == Damage::StoreDeleted {
+            simulation.step_until("the follower's repair begins", |sim| {
+                sim.members[&victim].health.kind_under_repair().is_some()
+            })?;
+        }
+        simulation.member(leader).crash(Crash::Killed);
     } else {
         // Only the leader can detect that a data directory is stale.
         simulation.member(victim).restore(backup);

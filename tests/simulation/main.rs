@@ -208,6 +208,7 @@ impl Simulation {
         let environment = Environment {
             conditions,
             network: Network::new(seed, conditions),
+            endpoints: Arc::new((1..=MEMBER_ID_MAX).map(|id| (id, Arc::default())).collect()),
             failures: Arc::default(),
             lease_expiries: Arc::default(),
             snapshots: Arc::default(),
@@ -339,17 +340,23 @@ impl Simulation {
 
     fn restart_for_repairs(&mut self) {
         for id in 1..=MEMBER_ID_MAX {
-            let Member { needs_repair, crash_pending, .. } = &self.members[&id];
-            if needs_repair.swap(false, Ordering::Relaxed)
-                && !crash_pending.swap(true, Ordering::Relaxed)
-            {
-                self.log_event(format!("{id} restarts to repair its storage"));
-                // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
-                if self.members[&id].health.kind_under_repair().is_some() {
-                    self.invariants.vote_may_be_lost(id);
-                }
-                self.members.get_mut(&id).unwrap().crash(Crash::Killed);
+            let member = self.members.get_mut(&id).unwrap();
+            let Some((restart, error)) = member.exit.lock().take() else {
+                continue;
+            };
+            if member.is_removed || member.crash_pending.swap(true, Ordering::Relaxed) {
+                continue;
+            }
+
+            // A repair recovers the member's Raft vote. Restarting an unfinished repair may lose the vote again.
+            if member.health.kind_under_repair().is_some() {
+                self.invariants.vote_may_be_lost(id);
+            }
+            if member.shut_down(restart) {
+                self.log_event(format!("{id} restarts to verify or repair its storage"));
                 self.handle_event(Event::Start { member: id });
+            } else {
+                self.failures.lock().push(format!("member {id}: {error}"));
             }
         }
     }
@@ -581,7 +588,7 @@ impl Simulation {
     }
 
     fn running(&self) -> Vec<u64> {
-        let up = |member: &&Member| member.is_up();
+        let up = |member: &&Member| member.endpoint.lock().is_some();
         self.members.values().filter(up).map(|member| member.id).collect()
     }
 

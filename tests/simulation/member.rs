@@ -1,5 +1,6 @@
 //! A simulated member: the server's real components on their own runtime and clock. It can be killed or lose power.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,18 +10,18 @@ use std::{io, thread};
 
 use futures::future::BoxFuture;
 use metastore_consensus::{Consensus, bootstrap_cluster};
-use metastore_data_directory::health::Health;
+use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
-use metastore_member::peers::Peers;
+use metastore_data_directory::repair_rule::Leader;
 use metastore_member::peers::service::{PeerEvent, PeerService};
-use metastore_member::{Member as Server, NEWER_COMMAND, repair, tasks};
+use metastore_member::{Member as Server, NEWER_COMMAND, StateMachine, repair, tasks};
 use metastore_options::{Config, Parsed};
 use metastore_proto::MemberId;
 use metastore_proto::peer::Vote;
 use metastore_raft_log::repair::has_segments;
 use metastore_raft_log::simulation::SimulatedDisk;
-use metastore_raft_log::{LogIdentity, LogOptions, RaftLog};
+use metastore_raft_log::{LogOptions, RaftLog};
 use metastore_server::assemble;
 use metastore_store::EngineError;
 use metastore_tokens::TokenProvider;
@@ -33,6 +34,7 @@ use tokio::runtime::Runtime;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use crate::clients::invoke;
 use crate::conditions::Conditions;
 use crate::invariants::Invariants;
 use crate::leases::LeaseExpiries;
@@ -43,8 +45,6 @@ use crate::version::Version;
 
 const CLUSTER_ID: u64 = 0x51;
 const LOG_DIRECTORY: &str = "/log";
-/// Message prefix of the storage errors that a restart cannot repair.
-const OPEN_FAILED: &str = "cannot open the storage";
 /// The Raft timeouts are shorter than in production, so that more happens in a simulated second.
 const HEARTBEAT_MS: u64 = 30;
 pub(crate) const ELECTION_TIMEOUT_MS: u64 = 300;
@@ -101,6 +101,9 @@ pub(crate) type Request = Box<dyn FnOnce(Arc<Server>) -> BoxFuture<'static, ()> 
 /// How clients reach a member; `None` while it is down.
 pub(crate) type Endpoint = Arc<Mutex<Option<mpsc::UnboundedSender<Request>>>>;
 
+/// The log and the state machine of a process that has started consensus.
+type Opened = Arc<Mutex<Option<(RaftLog, Arc<StateMachine>)>>>;
+
 /// How a member crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Crash {
@@ -114,6 +117,7 @@ pub(crate) enum Crash {
 #[derive(Clone)]
 pub(crate) struct Environment {
     pub(crate) network: Network,
+    pub(crate) endpoints: Arc<BTreeMap<u64, Endpoint>>,
     pub(crate) failures: Arc<Mutex<Vec<String>>>,
     pub(crate) lease_expiries: Arc<LeaseExpiries>,
     pub(crate) snapshots: Arc<SnapshotCounts>,
@@ -140,8 +144,10 @@ pub(crate) struct Member {
     pub(crate) is_removed: bool,
     /// `None` until [`Self::configure`] is called.
     identity: Option<Identity>,
-    /// Set when the member requests a restart to repair its storage.
-    pub(crate) needs_repair: Arc<AtomicBool>,
+    /// Why the process has ended, until the simulation has handled that.
+    pub(crate) exit: Arc<Mutex<Option<(Restart, String)>>>,
+    storage: Option<Arc<Storage>>,
+    opened: Opened,
     /// The storage health of the member's latest process.
     pub(crate) health: Arc<Health>,
     pub(crate) environment: Environment,
@@ -161,7 +167,7 @@ impl Member {
     pub(crate) fn new(id: u64, directory: PathBuf, environment: Environment, seed: u64) -> Self {
         Self {
             id,
-            endpoint: Arc::default(),
+            endpoint: environment.endpoints[&id].clone(),
             disk: SimulatedDisk::new(),
             disk_delay: Arc::new(environment.conditions.sync_ticks.into()),
             crash_pending: Arc::default(),
@@ -170,7 +176,9 @@ impl Member {
             removal_notified: Arc::default(),
             is_removed: false,
             identity: None,
-            needs_repair: Arc::default(),
+            exit: Arc::default(),
+            storage: None,
+            opened: Arc::default(),
             health: Arc::default(),
             environment,
             last_crash: None,
@@ -226,7 +234,7 @@ impl Member {
         match kind {
             Crash::Killed => {
                 self.environment.network.stop_listening(self.id);
-                self.executor = None;
+                self.drop_process();
                 self.store.prepare_restart(None).unwrap();
             }
             Crash::PowerLost => {
@@ -234,12 +242,31 @@ impl Member {
                 self.disk.lose_power();
                 let contents = self.store.contents_after_power_failure(&mut self.random);
                 // Drop the runtime after capturing the contents, because closing an engine writes to disk.
-                self.executor = None;
+                self.drop_process();
                 self.store.prepare_restart(Some(&contents.unwrap())).unwrap();
             }
         }
         self.last_crash = Some(kind);
         self.paused_until = 0;
+    }
+
+    fn drop_process(&mut self) {
+        self.executor = None;
+        *self.opened.lock() = None;
+    }
+
+    /// Ends the process as `start::run` does. Returns whether it re-executes itself.
+    pub(crate) fn shut_down(&mut self, restart: Restart) -> bool {
+        self.environment.network.stop_listening(self.id);
+        self.executor = None;
+
+        let opened = self.opened.lock().take();
+        let storage = self.storage.as_ref().expect("the member has started");
+        let parts = opened.as_ref().map(|(log, state_machine)| (log, &**state_machine));
+        let restarts = repair::prepare_restart(storage, parts, restart);
+        drop(opened);
+        self.crash(Crash::Killed);
+        restarts
     }
 
     pub(crate) fn log_directory(&self) -> PathBuf {
@@ -266,8 +293,6 @@ impl Member {
         self.apply_last_crash();
         self.crash_pending = Arc::default();
         let executor = VirtualTimeRuntime::new(tick);
-        let (sender, receiver) = mpsc::unbounded_channel();
-        *self.endpoint.lock() = Some(sender);
         let identity = self.identity.clone().expect("the member is configured");
         let snapshot_entries = if identity.should_bootstrap {
             self.random.random_range(SNAPSHOT_ENTRIES)
@@ -277,11 +302,31 @@ impl Member {
         let config = config(&self.store.directory(), self.environment.engine, snapshot_entries);
         let health = assemble::open_health(&config, &identity).unwrap();
         self.health = health.clone();
-        let needs_repair = self.needs_repair.clone();
+        let storage = Arc::new(Storage {
+            disk: Arc::new(self.disk.clone()),
+            log_directory: self.log_directory(),
+            log_options: LogOptions {
+                segment_bytes: SEGMENT_BYTES,
+                unsafe_no_sync: self.environment.skips_sync,
+                ..LogOptions::default()
+            },
+            open_log: RaftLog::open_stepwise,
+            ..assemble::storage(&config, &identity, &health)
+        });
+        self.storage = Some(storage.clone());
+
+        // A member that may have to wait for a repair accepts no requests until then.
+        let (sender, receiver) = mpsc::unbounded_channel();
+        *self.endpoint.lock() = health.corruption().is_none().then(|| sender.clone());
+        let endpoint = self.endpoint.clone();
+        let listen = move || *endpoint.lock() = Some(sender);
+
+        let exit = self.exit.clone();
         let process = Process {
             identity,
             config,
-            health: health.clone(),
+            storage,
+            opened: self.opened.clone(),
             disk: self.disk.clone(),
             disk_delay: self.disk_delay.clone(),
             environment: self.environment.clone(),
@@ -291,20 +336,14 @@ impl Member {
             seed: self.random.random(),
         };
         executor.runtime.spawn(async move {
-            let (id, crash_pending) = (process.identity.member_id, process.crash_pending.clone());
-            let failures = process.environment.failures.clone();
-            let version = process.version.clone();
-            match process.run(receiver).await {
+            let (crash_pending, version) = (process.crash_pending.clone(), process.version.clone());
+            match process.run(listen, receiver).await {
                 Err(error) if error.contains(NEWER_COMMAND) => {
                     version.needs_upgrade.store(true, Ordering::Relaxed);
                 }
-                Err(error) if !error.starts_with(OPEN_FAILED) && health.schedule_repair() => {
-                    needs_repair.store(true, Ordering::Relaxed);
-                }
-                Err(error) if !crash_pending.load(Ordering::Relaxed) => {
-                    failures.lock().push(format!("member {id}: {error}"));
-                }
-                _ => {}
+                _ if crash_pending.load(Ordering::Relaxed) => {}
+                Err(error) => *exit.lock() = Some((Restart::Failed, error)),
+                Ok(()) => *exit.lock() = Some((Restart::ForRepair, "a repair is due".into())),
             }
         });
         self.executor = Some(executor);
@@ -333,7 +372,8 @@ fn config(directory: &Path, engine: &str, snapshot_entries: u64) -> Config {
 struct Process {
     identity: Identity,
     config: Config,
-    health: Arc<Health>,
+    storage: Arc<Storage>,
+    opened: Opened,
     disk: SimulatedDisk,
     disk_delay: Arc<AtomicU64>,
     environment: Environment,
@@ -344,33 +384,22 @@ struct Process {
 }
 
 impl Process {
-    /// Does the same as `start::run`, without sockets and threads.
-    async fn run(self, mut requests: mpsc::UnboundedReceiver<Request>) -> Result<(), String> {
-        let Self { identity, config, health, environment, .. } = self;
-        let id = identity.member_id.0;
-        let log_options = LogOptions {
-            segment_bytes: SEGMENT_BYTES,
-            unsafe_no_sync: environment.skips_sync,
-            ..LogOptions::default()
-        };
-        let log_identity = LogIdentity { cluster_id: CLUSTER_ID, member_id: MemberId(id) };
-        let (disk, path) = (Arc::new(self.disk.clone()), Path::new(LOG_DIRECTORY));
+    /// Does the same as `start::run`, without sockets and threads. Succeeds when a repair is due.
+    async fn run(
+        self,
+        listen: impl FnOnce(),
+        mut requests: mpsc::UnboundedReceiver<Request>,
+    ) -> Result<(), String> {
+        let Self { identity, config, storage, environment, .. } = self;
+        let (id, health) = (identity.member_id.0, storage.health.clone());
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
-        let storage = Storage {
-            engines: &engines,
-            member_directory: &config.member_dir(),
-            disk: &*disk,
-            log_directory: path,
-            has_dedicated_wal_dir: false,
-            open_log: &|| {
-                RaftLog::open_stepwise(disk.clone(), path, log_identity, log_options.clone())
-            },
-            log_exists: identity.log_exists,
-            force_new_cluster: false,
-        }
-        .open();
-        let log = storage.map_err(|error| format!("{OPEN_FAILED}: {error}"))?;
+        let find_leaders = || find_leaders(&environment, id, health.peers());
+        repair::repair_before_start(&storage, &engines, config.election_timeout, find_leaders)
+            .await
+            .map_err(|error| error.to_string())?;
+
+        let log = storage.open().map_err(|error| error.to_string())?;
         let last = log.state().last;
         let should_bootstrap = assemble::should_bootstrap(&identity, &log, &health);
         if should_bootstrap {
@@ -414,23 +443,25 @@ impl Process {
         let network = &environment.network;
         let consensus = Consensus::start_in_current_runtime(
             options,
-            log,
+            log.clone(),
             Arc::new(RecordingStateMachine::new(
                 id,
                 state_machine.clone(),
                 environment.clone(),
                 self.version,
             )),
-            Arc::new(Peers::new(state_machine.member_list.clone(), identity.seeds.clone())),
+            assemble::peers(&identity, &health, &state_machine),
             network.connector(id),
             vec![network.listen(id)],
             peer_service.clone(),
         )
         .await
         .map_err(|error| error.to_string())?;
+        *self.opened.lock() = Some((log, state_machine.clone()));
         let (_stop, stopping) = watch::channel(false);
         let member = assemble::member(&config, &identity, state_machine, consensus, stopping);
         peer_service.serve(&member);
+        listen();
         tokio::spawn(report_leadership(member.clone(), invariants));
         let consensus = &member.replication.consensus;
         if should_bootstrap {
@@ -444,7 +475,7 @@ impl Process {
         loop {
             tokio::select! {
                 biased;
-                () = &mut repair => return Err("the storage is corrupt".into()),
+                () = &mut repair => return Ok(()),
                 event = peer_events.recv() => match event {
                     Some(PeerEvent::Removed) => self.removal_notified.store(true, Ordering::Relaxed),
                     Some(PeerEvent::Fatal(message)) => return Err(message),
@@ -452,11 +483,22 @@ impl Process {
                 },
                 request = requests.recv() => match request {
                     Some(request) => drop(tokio::spawn(request(member.clone()))),
-                    None => return Ok(()),
+                    None => return Err("the endpoint is closed".into()),
                 },
             }
         }
     }
+}
+
+/// Stands in for the HTTP requests with which a stopped member looks for a leader.
+async fn find_leaders(environment: &Environment, id: u64, peers: Vec<SeedMember>) -> Vec<Leader> {
+    let reachable = peers.iter().filter(|peer| environment.network.is_connected(id, peer.id.0));
+    let reports = reachable.map(|peer| {
+        invoke(&environment.endpoints[&peer.id.0], |member| {
+            Box::pin(async move { member.find_repair_source().await })
+        })
+    });
+    futures::future::join_all(reports).await.into_iter().flatten().flatten().collect()
 }
 
 /// Bootstraps the log, as the server does before starting consensus.

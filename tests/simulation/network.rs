@@ -117,6 +117,12 @@ impl Network {
         self.state.lock().partitions.insert((from, to));
     }
 
+    /// Whether traffic flows in both directions.
+    pub(crate) fn is_connected(&self, one: u64, other: u64) -> bool {
+        let partitions = &self.state.lock().partitions;
+        !partitions.contains(&(one, other)) && !partitions.contains(&(other, one))
+    }
+
     /// Heals a partition. With `reset`, also resets the connections between the two members.
     pub(crate) fn heal(&self, from: u64, to: u64, reset: bool) {
         let mut state = self.state.lock();

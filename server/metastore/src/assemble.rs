@@ -10,13 +10,15 @@ use metastore_data_directory::engines::{EngineDirectory, EngineKind};
 use metastore_data_directory::health::Health;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::layout;
+use metastore_data_directory::repair::Storage;
 use metastore_keyspace::auto_compaction::AutoCompaction;
 use metastore_keyspace::{Keyspace, KeyspaceOptions, State, StateOptions};
-use metastore_member::{Feature, Member, MemberOptions, StateMachine};
+use metastore_member::peers::Peers;
+use metastore_member::{Feature, LogObserver, Member, MemberOptions, StateMachine};
 use metastore_options::{self as options, Config, Engine, FEATURE_GATES};
 use metastore_proto::LogIndex;
 use metastore_proto::internal::{Bootstrap, MemberRecord};
-use metastore_raft_log::RaftLog;
+use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
 use metastore_replication::{PendingRequests, Replication, ReplicationOptions};
 use metastore_store::EngineError;
 use metastore_tokens::TokenProvider;
@@ -115,8 +117,32 @@ pub fn bootstrap_command(identity: &Identity) -> Option<Bootstrap> {
 /// An I/O error if the record and its copy are both corrupt or unreadable. Treat it as fatal.
 pub fn open_health(config: &Config, identity: &Identity) -> io::Result<Arc<Health>> {
     let others = identity.seeds.iter().filter(|seed| seed.id != identity.member_id);
-    let peer_urls = others.flat_map(|seed| seed.peer_urls.clone()).collect();
-    Health::open(&config.member_dir(), peer_urls).map(Arc::new)
+    Health::open(&config.member_dir(), others.cloned().collect()).map(Arc::new)
+}
+
+/// The member's storage, with the log on the real disk.
+pub fn storage(config: &Config, identity: &Identity, health: &Arc<Health>) -> Storage {
+    Storage {
+        health: Arc::clone(health),
+        member_directory: config.member_dir(),
+        disk: Arc::new(RealDisk),
+        log_directory: log_directory(config),
+        log_identity: LogIdentity {
+            cluster_id: identity.cluster_id,
+            member_id: identity.member_id,
+        },
+        log_options: LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() },
+        open_log: RaftLog::open,
+        has_dedicated_wal_dir: config.wal_dir.is_some(),
+        log_exists: identity.log_exists,
+        force_new_cluster: config.force_new_cluster,
+    }
+}
+
+/// Resolves the addresses of peers. A repair empties the member list, so the health record comes next.
+pub fn peers(identity: &Identity, health: &Health, state_machine: &StateMachine) -> Arc<Peers> {
+    let known = [health.peers(), identity.seeds.clone()].concat();
+    Arc::new(Peers::new(Arc::clone(&state_machine.member_list), known))
 }
 
 /// The Raft log (WAL) directory.
@@ -130,7 +156,8 @@ pub fn log_directory(config: &Config) -> PathBuf {
 /// An [`EngineError`] if the directory cannot be created. Treat it as fatal.
 pub fn open_engines(config: &Config, health: &Arc<Health>) -> Result<EngineDirectory, EngineError> {
     let engines = EngineDirectory::new(engine_kind(config), &config.member_dir())?;
-    Ok(engines.with_health(Arc::clone(health)))
+    let memory = MemoryBudget::from_option(config.memory_budget_bytes);
+    Ok(engines.with_health(Arc::clone(health)).with_memory_bytes(memory.engine))
 }
 
 /// Whether the member must write the cluster's initial membership to its log.
@@ -151,7 +178,6 @@ pub fn state_machine(
     first_request_id: u64,
 ) -> Result<Arc<StateMachine>, EngineError> {
     let memory = MemoryBudget::from_option(config.memory_budget_bytes);
-    let engines = engines.with_memory_bytes(memory.engine);
     let options = StateOptions {
         watches: HubOptions {
             fragment_bytes: receive_bytes_max(config),

@@ -11,10 +11,11 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use metastore_api::http_endpoints::{
     CLUSTER_ID_HEADER, DOWNGRADE_ENABLED_PATH, HttpMember, LINEARIZABLE_HEADER, MEMBERS_PATH,
-    STALE_READ_HEADER, STORAGE_INTACT_HEADER, VERSION_PATH,
+    REPAIR_SOURCE_PATH, STALE_READ_HEADER, VERSION_PATH,
 };
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::ids;
+use metastore_data_directory::repair_rule::Leader;
 use metastore_grpc::body::BoxError;
 use metastore_member::peers::transport::{PeerDialer, peer_address};
 use metastore_network::ListenUrl;
@@ -411,32 +412,19 @@ async fn fetch_from(dialer: &PeerDialer, member: &HttpMember, path: &str) -> Opt
     None
 }
 
-/// Waits until a running member of this cluster reports intact storage at one of the URLs.
-pub async fn wait_for_intact_peer(dialer: &PeerDialer, cluster_id: u64, peer_urls: &[String]) {
-    const INTERVAL: Duration = Duration::from_millis(500);
-    const ATTEMPTS_PER_WARNING: u32 = 20;
-    let cluster_id = format!("{cluster_id:x}");
-    for attempt in 0.. {
-        let probes = peer_urls.iter().map(|url| fetch(dialer, url, MEMBERS_PATH));
-        let mut probes: FuturesUnordered<_> = probes.collect();
-        while let Some(response) = probes.next().await {
-            if response.is_ok_and(|(_, headers, _)| {
-                headers.contains_key(STORAGE_INTACT_HEADER)
-                    && headers.get(CLUSTER_ID_HEADER).is_some_and(|id| *id == *cluster_id)
-            }) {
-                return;
-            }
-        }
-        if attempt % ATTEMPTS_PER_WARNING == 0 {
-            tracing::warn!(
-                ?peer_urls,
-                "the storage is corrupt, and no intact member responds; the damaged files are kept until an intact member responds; a restart \
-                 tries to open them again; if all members are damaged, restore a snapshot, or salvage the data as \
-                 docs/self-healing.md describes"
-            );
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+/// Fetches what each of these members of this cluster reports about its leader.
+pub async fn find_leaders(
+    dialer: &PeerDialer,
+    cluster_id: u64,
+    peers: Vec<SeedMember>,
+) -> Vec<Leader> {
+    let cluster_id = &format!("{cluster_id:x}");
+    let reports = peers.iter().flat_map(|peer| &peer.peer_urls).map(|url| async move {
+        let (_, headers, body) = fetch(dialer, url, REPAIR_SOURCE_PATH).await.ok()?;
+        headers.get(CLUSTER_ID_HEADER).filter(|id| *id == cluster_id)?;
+        serde_json::from_slice::<Option<Leader>>(&body).ok()?
+    });
+    futures::future::join_all(reports).await.into_iter().flatten().collect()
 }
 
 /// A peer's view of the cluster.

@@ -27,8 +27,8 @@ pub enum RunError {
     /// The Raft log cannot be opened, or corruption cannot be repaired.
     #[error(transparent)]
     Storage(#[from] RepairError),
-    /// The storage is corrupt, and the next start repairs it. The caller restarts the process.
-    #[error("restarting to repair the storage")]
+    /// The next start verifies or repairs the storage. The caller restarts the process.
+    #[error("restarting to verify or repair the storage")]
     Restart,
     /// The storage engine failed.
     #[error(transparent)]

@@ -15,9 +15,9 @@ use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_api::{Services, ServicesOptions};
 use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
-use metastore_data_directory::health::Health;
+use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{self as identity_file, Identity};
-use metastore_data_directory::repair::{RepairError, Storage};
+use metastore_data_directory::repair::Storage;
 use metastore_data_directory::{file_system, layout, marker};
 use metastore_etcd_files::etcd_directory::{StartupImportOptions, import_at_start};
 use metastore_etcd_files::placeholders;
@@ -28,17 +28,16 @@ use metastore_gateway::plain::PlainApi;
 use metastore_gateway::ui::Ui;
 use metastore_grpc::connection::ConnectionOptions;
 use metastore_grpc::{Traffic, counters, profiles};
-use metastore_member::peers::Peers;
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::peers::transport::{self, PeerDialer, PeerSocket};
-use metastore_member::{LogObserver, Member, StateMachine, repair, reserve, tasks};
+use metastore_member::{Member, StateMachine, repair, reserve, tasks};
 use metastore_mirror::Mirror;
 use metastore_network::ListenUrl;
 use metastore_options::Config;
 use metastore_proto::MemberId;
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::internal::membership_command::Change;
-use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
+use metastore_raft_log::RaftLog;
 use metastore_store::HashKv;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, runtimes};
@@ -105,21 +104,21 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         return Ok(());
     };
     let health = assemble::open_health(&config, &identity)?;
-    // Start the repair only after a peer reports intact storage. If all members are corrupt (through a bug or a shared
-    // disk), there is no copy to repair from, so their files must stay in place.
-    if !config.force_new_cluster
-        && let Some(peer_urls) = health.postpone_store_repair()
-    {
-        tokio::select! {
-            () = first_start::wait_for_intact_peer(&sockets.dialer, identity.cluster_id, &peer_urls) => {}
-            never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
-            _ = signals.recv() => return Ok(()),
-        }
-        health.schedule_repair();
+    let storage = assemble::storage(&config, &identity, &health);
+    let engines = assemble::open_engines(&config, &health)?;
+    let find_leaders =
+        || first_start::find_leaders(&sockets.dialer, identity.cluster_id, health.peers());
+    tokio::select! {
+        biased;
+        repaired = repair::repair_before_start(&storage, &engines, config.election_timeout, find_leaders) => repaired?,
+        never = listeners::refuse_connections(&sockets.peer_sockets) => match never {},
+        _ = signals.recv() => return Ok(()),
     }
-    let handle_failure = |error| restart_if_corrupt(&config, &health, error);
+
+    let handle_failure = |error| restart_for_storage(&storage, None, Restart::Failed, error);
     let data =
-        MemberData::open(&config, &directory, identity, &health, tokens).map_err(handle_failure)?;
+        MemberData::open(&config, &storage, engines, identity, tokens).map_err(handle_failure)?;
+    let (log, state_machine) = (data.log.clone(), Arc::clone(&data.state_machine));
     mark_directory(&config, &directory);
     let running = join(&config, data, &health, sockets).await.map_err(handle_failure)?;
     tokio::spawn(reserve::maintain(Arc::clone(&running.member), directory.clone()));
@@ -141,6 +140,11 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
     };
+    let restart = if matches!(exit_reason, ExitReason::Repair) {
+        Restart::ForRepair
+    } else {
+        Restart::Failed
+    };
     let outcome = match exit_reason {
         ExitReason::Signal => {
             drain(&running.member, &clients).await;
@@ -148,24 +152,27 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         }
         ExitReason::Repair => {
             drain(&running.member, &clients).await;
-            Err(handle_failure(RunError::Fatal(health.problem().unwrap_or_default())))
+            Err(RunError::Fatal(health.problem().unwrap_or_default()))
         }
-        ExitReason::Failed(message) => Err(handle_failure(RunError::Fatal(message))),
+        ExitReason::Failed(message) => Err(RunError::Fatal(message)),
         ExitReason::Removed => handle_removal(&config, &running.member),
     };
-    stop(&config, &running.member, &running.stop, outcome.is_ok()).await;
-    if matches!(outcome, Err(RunError::Restart)) {
-        health.save_log_summary(running.member.replication.consensus.log_state());
-    }
-    outcome
+    let is_graceful = outcome.is_ok() || restart == Restart::ForRepair;
+    stop(&config, &running.member, &running.stop, is_graceful).await;
+    outcome.map_err(|error| match error {
+        RunError::Removed => error,
+        _ => restart_for_storage(&storage, Some((&log, &*state_machine)), restart, error),
+    })
 }
 
-/// Turns a failure into a restart that repairs the storage, if corruption was detected.
-fn restart_if_corrupt(config: &Config, health: &Health, error: RunError) -> RunError {
-    // The repair was rejected or could not be started.
-    let is_permanent = matches!(error, RunError::Storage(_));
-    // Do not restart with --force-new-cluster: the restart keeps the flag, and would remove the other members again.
-    if is_permanent || !health.schedule_repair() || config.force_new_cluster {
+/// Turns a failure into a restart, if a failed read or a repair caused it.
+fn restart_for_storage(
+    storage: &Storage,
+    opened: Option<(&RaftLog, &StateMachine)>,
+    restart: Restart,
+    error: RunError,
+) -> RunError {
+    if !repair::prepare_restart(storage, opened, restart) {
         return error;
     }
     tracing::error!(%error, "the storage is unusable");
@@ -316,11 +323,12 @@ struct MemberData {
 impl MemberData {
     fn open(
         config: &Config,
-        directory: &Path,
+        storage: &Storage,
+        engines: EngineDirectory,
         mut identity: Identity,
-        health: &Arc<Health>,
         tokens: TokenProvider,
     ) -> Result<Self, RunError> {
+        let Storage { health, member_directory: directory, .. } = storage;
         tracing::info!(
             "local-member-id" = format!("{:x}", identity.member_id),
             "cluster-id" = format!("{:x}", identity.cluster_id),
@@ -328,8 +336,7 @@ impl MemberData {
             engine = ?config.engine,
             "starting member"
         );
-        let engines = assemble::open_engines(config, health).map_err(RepairError::from)?;
-        let log = open_log(config, &engines, &identity)?;
+        let log = storage.open()?;
         let last_index = log.state().last.map(|last| last.index);
         let is_restart = identity.log_exists;
         if !identity.log_exists {
@@ -364,31 +371,6 @@ impl MemberData {
             .map_err(|error| RunError::Fatal(format!("cannot hash the store: {error}")))?;
         Ok(Self { identity, log, state_machine, should_bootstrap, hash_at_start })
     }
-}
-
-/// Opens the log, and begins a repair if the storage needs one.
-fn open_log(
-    config: &Config,
-    engines: &EngineDirectory,
-    identity: &Identity,
-) -> Result<RaftLog, RepairError> {
-    let log_directory = assemble::log_directory(config);
-    let log_identity =
-        LogIdentity { cluster_id: identity.cluster_id, member_id: identity.member_id };
-    let options = LogOptions { observer: Some(Arc::new(LogObserver)), ..LogOptions::default() };
-    let storage = Storage {
-        engines,
-        member_directory: &config.member_dir(),
-        disk: &RealDisk,
-        log_directory: &log_directory,
-        open_log: &|| {
-            RaftLog::open(Arc::new(RealDisk), &log_directory, log_identity, options.clone())
-        },
-        has_dedicated_wal_dir: config.wal_dir.is_some(),
-        log_exists: identity.log_exists,
-        force_new_cluster: config.force_new_cluster,
-    };
-    storage.open()
 }
 
 /// Appends a log entry that makes this member the only one, after all others were lost.
@@ -441,7 +423,7 @@ async fn join(
         assemble::consensus_options(config, &identity, health),
         log,
         Arc::clone(&state_machine) as _,
-        Arc::new(Peers::new(Arc::clone(&state_machine.member_list), identity.seeds.clone())),
+        assemble::peers(&identity, health, &state_machine),
         Arc::new(sockets.dialer),
         move || transport::listeners(peer_sockets, &listener_handler),
         handler,
@@ -594,7 +576,7 @@ async fn wait_for_cluster_version(member: &Member) {
 enum ExitReason {
     Signal,
     Failed(String),
-    /// The storage is corrupt, and can be repaired from another member.
+    /// The storage is damaged, and can be repaired.
     Repair,
     /// The member was removed from the cluster.
     Removed,

@@ -19,12 +19,16 @@ use tonic::Code;
 use super::with_test_timeout;
 use crate::support::wait_for_log;
 
+mod keeping_data;
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Purges the log early, so that a rebuilt member needs a snapshot. [`fill`] triggers exactly one snapshot: a second
 /// would replace the files that a test is corrupting.
 const EARLY_PURGE_FLAGS: &[&str] = &["--snapshot-count=40", "--snapshot-catchup-entries=5"];
 /// Effectively disables the periodic hash check, which reads every key.
 const NO_HASH_CHECK: &str = "--corrupt-check-time=1h";
+/// Shortens the delays between a member's attempts to verify or repair its storage.
+const SHORT_TIMEOUT_FLAGS: &[&str] = &["--election-timeout=500", "--heartbeat-interval=50"];
 /// A key that the background load never reads.
 const COLD_KEY: &str = "cold";
 const BLOCK_BYTES: usize = 4096;
@@ -429,8 +433,7 @@ async fn a_scrub_detects_corruption_in_cold_data() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_member_with_a_truncated_log_does_not_vote() {
     with_test_timeout(async {
-        let mut cluster =
-            filled_cluster(&["--election-timeout=500", "--heartbeat-interval=50"]).await;
+        let mut cluster = filled_cluster(SHORT_TIMEOUT_FLAGS).await;
         let leader = cluster.leader().await;
         let (victim, lagging) = ((leader + 1) % 3, (leader + 2) % 3);
         cluster.members[lagging].kill();
@@ -627,7 +630,7 @@ async fn a_corrupt_single_member_keeps_its_store_and_serves_intact_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
+async fn a_single_member_repairs_what_its_own_files_can_replace() {
     with_test_timeout(async {
         let mut member = single_member(&[]).await;
         let directory = member.data_dir().join("member");
@@ -638,12 +641,16 @@ async fn a_single_member_rebuilds_its_store_but_exits_on_log_corruption() {
 
         member.terminate().await;
         corrupt_cold_value(&directory.join("raft"));
+        member.restart().await;
+        assert_heals(&member, "applied entries purged").await;
+
+        member.terminate().await;
+        flip_bit(&newest_segment(&directory), 8);
         let files_before = files(&directory.join("raft"), "");
         member.respawn();
         assert_exits_with(&mut member, "restore a snapshot, or salvage").await;
         assert_eq!(files(&directory.join("raft"), ""), files_before);
 
-        // The salvage procedure from docs/self-healing.md.
         fs::rename(directory.join("raft"), directory.join("raft.corrupt")).unwrap();
         member.add_flag("--force-new-cluster");
         member.restart().await;
@@ -685,7 +692,7 @@ async fn members_that_are_all_damaged_keep_serving() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_that_all_fail_to_start_keep_their_files() {
     with_test_timeout(async {
-        let mut cluster = filled_cluster(EARLY_PURGE_FLAGS).await;
+        let mut cluster = filled_cluster(&[EARLY_PURGE_FLAGS, SHORT_TIMEOUT_FLAGS].concat()).await;
         let mut manifests = Vec::new();
         for member in &mut cluster.members {
             member.terminate().await;
@@ -695,23 +702,19 @@ async fn members_that_all_fail_to_start_keep_their_files() {
         }
         cluster.members.iter_mut().for_each(Member::respawn);
         for member in &cluster.members {
-            wait_for_log(member, &["no intact member responds"]).await;
+            wait_for_log(member, &["keeping all files"]).await;
         }
-        cluster.members.iter_mut().for_each(Member::kill);
+
+        // No member is restarted.
         manifests.into_iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
-        cluster.restart_all().await;
-        for member in &cluster.members {
-            assert!(scrub(member).status.success());
-        }
         for member in &cluster.members {
             assert_heals(member, "the files are back").await;
+            assert_eq!(member.metric("metastore_storage_repairs_total"), 0.0);
         }
     })
     .await;
 }
 
-/// A member that starts with a corrupt Raft log must wait for a quorum of the other members to confirm the leader. A
-/// running member need not wait, because it still has its vote and last log position in memory.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_member_repairs_its_log_while_another_is_down() {
     with_test_timeout(async {
@@ -786,36 +789,8 @@ async fn a_persistently_failing_disk_is_reported() {
                 assert_heals(member, "within the repair limit").await;
             }
         }
-        assert_exits_with(member, "its disk keeps failing").await;
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs external tools"]
-async fn a_leader_whose_reads_fail_with_eio_heals() {
-    with_test_timeout(async {
-        let cluster = filled_cluster(&[EARLY_PURGE_FLAGS, &[NO_HASH_CHECK]].concat()).await;
-        let member = &cluster.members[cluster.leader().await];
-        let tables = files(&member.data_dir().join("member/store"), ".sst");
-        let mut strace = inject_eio(member, "pread64", &tables);
-        let failure = eventually("a read fails", TIMEOUT, || async {
-            let proc_status =
-                fs::read_to_string(format!("/proc/{}/status", member.process_id().unwrap()));
-            if proc_status.unwrap().contains("TracerPid:\t0") {
-                return Err("strace is not attached yet".to_owned());
-            }
-            // Wait for strace to attach to all threads.
-            tokio::time::sleep(Duration::from_secs(1)).await;
-            member.client().get(COLD_KEY).await.err().ok_or_else(String::new)
-        })
-        .await;
-        assert_eq!(failure.code(), Code::Unavailable, "{failure}");
-        strace.kill().unwrap();
-        strace.wait().unwrap();
-        assert_heals(member, "EIO").await;
-        assert_eq!(member.metric("metastore_storage_repairs_total"), 1.0);
-        cluster.assert_equal_hashes().await;
+        wait_for_log(member, &["keeping all files", "its disk keeps failing"]).await;
+        assert!(!member.data_dir().join("member/damaged-4").exists());
     })
     .await;
 }

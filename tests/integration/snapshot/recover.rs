@@ -235,7 +235,7 @@ async fn a_member_that_awaits_a_repair_does_not_vouch_for_its_log() {
         let member = &mut cluster.members[0];
         fs::remove_dir_all(log_directory(member)).unwrap();
         member.respawn();
-        crate::support::wait_for_log(member, &["are gone"]).await;
+        crate::support::wait_for_log(member, &["serving the web UI"]).await;
         member.kill();
 
         let run = recover(&[member.data_dir()]);

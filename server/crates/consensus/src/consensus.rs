@@ -511,6 +511,20 @@ impl Consensus {
         self.inner.log.abandon_lost_segments()
     }
 
+    /// The end of the durable log, if this member is a leader that has committed in its term. That
+    /// log has every entry that was committed up to this term, even if the quorum is lost by now.
+    pub async fn leader_log_end(&self) -> Option<LogPosition> {
+        let inner = &*self.inner;
+        let role = inner.leadership.role();
+        if !role.is_leader || !inner.leadership.has_committed_in_term(role) {
+            return None;
+        }
+
+        let last = inner.log.state().last.filter(|last| last.term == Term(role.term))?;
+        inner.recovery.wait_durable().await.ok()?;
+        (self.term() == last.term).then_some(last)
+    }
+
     /// Whether this node runs in a simulation, that is, [`ConsensusOptions::random_seed`] is set.
     pub fn is_simulated(&self) -> bool {
         self.inner.options.random_seed.is_some()

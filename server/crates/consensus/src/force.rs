@@ -106,8 +106,10 @@ pub fn fast_forward_log(
     };
     let state = log.state();
     let vote = state.vote.map(peer::Vote::decode).transpose().map_err(io::Error::other)?;
-    if vote.is_none_or(|vote| vote.term < stored.term.0) {
-        let vote = peer::Vote { term: stored.term.0, member: member_id.0, committed: false };
+    // Damage may have destroyed the vote but not the entries.
+    let term = state.last.map_or(stored.term, |last| last.term.max(stored.term)).0;
+    if vote.is_none_or(|vote| vote.term < term) {
+        let vote = peer::Vote { term, member: member_id.0, committed: false };
         log.save_vote(vote.encode_to_vec().into(), Box::new(drop));
     }
     // A deposed leader's uncommitted entries may extend past the store's applied index.

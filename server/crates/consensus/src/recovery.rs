@@ -211,7 +211,7 @@ impl RecoveryGate {
     }
 
     /// Waits for all writes that the log has accepted so far.
-    async fn wait_durable(&self) -> io::Result<()> {
+    pub(crate) async fn wait_durable(&self) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         self.log.append(Vec::new(), Box::new(move |result| drop(done.send(result))));
         result.await.map_err(io::Error::other)?

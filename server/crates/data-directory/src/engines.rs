@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use metastore_consensus::state_machine::{AppliedState, SnapshotFiles};
+use metastore_consensus::state_machine::{AppliedState, LogPosition, SnapshotFiles};
 use metastore_store::MemoryEngine;
 use metastore_store::engine::{Engine, EngineError, SharedEngine, Table};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
@@ -334,6 +334,24 @@ impl EngineDirectory {
         Ok(snapshot)
     }
 
+    /// Makes sure that an intact snapshot has everything that `engine` has applied, so that the log
+    /// can be purged. Returns the snapshot's position.
+    ///
+    /// # Errors
+    /// [`EngineError::Corrupt`] if the store is damaged. The previous snapshot stays valid.
+    pub fn build_verified_snapshot(
+        &self,
+        engine: &dyn Engine,
+    ) -> Result<Option<LogPosition>, EngineError> {
+        let unfinished = self.unfinished_directory();
+        let snapshot = (engine.checkpoint(&unfinished, Table::Meta, APPLIED_KEY))
+            .and_then(|_| self.verify(&unfinished, &mut |_| {}))
+            .and_then(|applied| self.complete_snapshot(&unfinished, applied));
+        let removed = remove_directory(&unfinished);
+        let position = snapshot?.applied.position;
+        removed.map(|()| position)
+    }
+
     /// Marks the snapshot in `directory` as complete and moves it into place.
     fn complete_snapshot(
         &self,
@@ -377,11 +395,19 @@ impl EngineDirectory {
         incoming: &Path,
         replaced: SharedEngine,
     ) -> Result<(SharedEngine, SnapshotFiles), EngineError> {
-        // Received snapshots are already verified. The member's own snapshot, which it installs at startup if the store
-        // is older than that snapshot, still has to be verified.
-        if incoming != self.root.join("incoming") {
+        // A received snapshot is already verified, and can be received again. The member's own
+        // snapshot, which it installs if its store is older, may be the last copy of the data.
+        let copy;
+        let incoming = if incoming == self.root.join("incoming") {
+            incoming
+        } else {
             self.verify(incoming, &mut |_| {})?;
-        }
+            copy = self.incoming_directory()?;
+            let context = format!("copy the snapshot {}", incoming.display());
+            copy_snapshot(incoming, &copy).map_err(io_error(context))?;
+            &copy
+        };
+
         match self.kind {
             EngineKind::RocksDb => {
                 let old_generation = self.generation()?.unwrap_or(0);
@@ -406,6 +432,21 @@ impl EngineDirectory {
             }
         }
     }
+}
+
+/// Copies a snapshot durably. Files that RocksDB never modifies are hard-linked where possible.
+fn copy_snapshot(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let name = entry?.file_name();
+        let (source, target) = (from.join(&name), to.join(&name));
+        let is_immutable = source.extension().is_some_and(|kind| kind == "sst" || kind == "blob");
+        let is_linked = is_immutable && fs::hard_link(&source, &target).is_ok();
+        if !is_linked {
+            fs::copy(&source, &target)?;
+            fs::File::open(&target)?.sync_all()?;
+        }
+    }
+    fs::File::open(to)?.sync_all()
 }
 
 /// Encodes the applied state, followed by its CRC32C as protobuf field 15 (fixed32).

@@ -7,16 +7,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use metastore_consensus::state_machine::LogPosition;
 use metastore_consensus::{Recovery, StorageHealth};
-use metastore_proto::storage_status::{CORRUPT, FAILING_DISK_ADVICE, REPAIRING};
+use metastore_proto::storage_status::{CORRUPT, REPAIRING};
 use metastore_proto::{LogIndex, Term};
-use metastore_raft_log::LogState;
 use metastore_store::engine::{self, EngineError};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::identity::SeedMember;
 use crate::metadata_file;
+pub use crate::repair_rule::CorruptionKind;
+use crate::repair_rule::{LogCondition, Observation, Obstacle, Situation, State};
 
 const FILE_NAME: &str = "health.json";
 
@@ -24,22 +26,7 @@ const FILE_NAME: &str = "health.json";
 const REPAIRS_MAX: usize = 3;
 const REPAIR_WINDOW_SECONDS: u64 = 60 * 60;
 
-pub(crate) const UNREPAIRABLE_ADVICE: &str = "no other member can repair the storage, and nothing was deleted: restore a snapshot, or \
-    salvage the data as docs/self-healing.md describes";
-
-/// What is corrupt, least severe first. The repair for each kind also fixes the kinds listed before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum CorruptionKind {
-    /// The Raft log.
-    Log,
-    /// The store's files. Checksums prevent corrupt data from being served.
-    Store,
-    /// The store's hash differs from the quorum's, so none of its data may be served.
-    Hash,
-}
-
-/// Corruption that is not being repaired yet.
+/// Suspected or confirmed damage that is not being repaired yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Corruption {
     /// What is corrupt.
@@ -47,27 +34,34 @@ pub struct Corruption {
     pub kind: CorruptionKind,
     /// The error that revealed the corruption.
     pub reason: String,
-    /// Whether a repair is scheduled for the next start. If not, the member starts and serves the readable data.
-    #[serde(alias = "is_due")]
-    pub(crate) is_repair_scheduled: bool,
-    /// The previous process's in-memory log state, which is accurate even if the files are corrupt.
-    #[serde(default)]
-    pub(crate) log: Option<LogSummary>,
+    /// Whether the damage is confirmed. Never [`State::Intact`].
+    pub state: State,
+    /// Tells this detection from earlier ones: the value of [`HealthStats::detections`].
+    number: u64,
+    /// Why the previous process restarted. Without it, the member first tries to run.
+    restart: Option<Restart>,
 }
 
-/// The log state that Raft safety requires a member to remember.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LogSummary {
-    pub vote: Vec<u8>,
-    /// Term and index of the last entry.
-    pub last: Option<(u64, u64)>,
-}
-
-impl From<LogState> for LogSummary {
-    fn from(state: LogState) -> Self {
-        let last = state.last.map(|last| (last.term.0, last.index.0));
-        Self { vote: state.vote.unwrap_or_default().to_vec(), last }
+impl Corruption {
+    /// Whether the disk reported an error, rather than returning wrong data.
+    pub fn is_io_error(&self) -> bool {
+        is_io_error(&self.reason)
     }
+}
+
+/// RocksDB reports `EIO` only as text.
+fn is_io_error(reason: &str) -> bool {
+    reason.contains("Input/output error")
+}
+
+/// Why a process restarts because of its storage.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Restart {
+    /// It could not start or continue.
+    Failed,
+    /// It could have continued, but a repair is possible.
+    ForRepair,
 }
 
 /// The steps of a repair. Each is persisted before it starts, and is idempotent, so it can be rerun after a crash.
@@ -99,8 +93,8 @@ pub(crate) struct Repair {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct HealthRecord {
-    /// The other voters' peer URLs, copied here because a repair needs them when the store is unreadable.
-    pub peer_urls: Vec<String>,
+    /// The other voters, copied here because a repair needs their URLs but replaces the store.
+    pub peers: Vec<SeedMember>,
     /// Whether the member was last started with `--wal-dir`.
     #[serde(alias = "is_log_elsewhere")]
     pub has_dedicated_wal_dir: bool,
@@ -133,6 +127,10 @@ pub struct Health {
     /// What was last persisted. Locked while the file is being written.
     stored: Mutex<HealthRecord>,
     is_scrub_requested: AtomicBool,
+    /// The corruption that an earlier process recorded.
+    inherited: Option<Corruption>,
+    /// The latest failed read of this process, unless a verification has passed since.
+    last_failure: Mutex<Option<(CorruptionKind, String)>>,
 }
 
 /// The current Unix time, in seconds.
@@ -146,16 +144,6 @@ impl HealthRecord {
         self.recent_repairs.iter().filter(is_recent).count() >= REPAIRS_MAX
     }
 
-    /// Postpones the repair, so that the restarted member serves what it can read. The repair of a hash mismatch is
-    /// never postponed.
-    pub(crate) fn postpone(&mut self) {
-        if let Some(corruption) = &mut self.corruption {
-            corruption.is_repair_scheduled = corruption.kind == CorruptionKind::Hash;
-            // The next start will write to the log, making this summary stale.
-            corruption.log = None;
-        }
-    }
-
     pub(crate) fn count_repair(&mut self) {
         self.totals.repairs += 1;
         self.recent_repairs.insert(0, now());
@@ -164,11 +152,11 @@ impl HealthRecord {
 }
 
 impl Health {
-    /// Reads the record in `<data-dir>/member`. `peer_urls` is the fallback for a member that has no record yet.
+    /// Reads the record in `<data-dir>/member`. `peers` is the fallback for a member that has no record yet.
     ///
     /// # Errors
     /// An I/O error if both the file and its copy are corrupt or unreadable. The member must not start.
-    pub fn open(member_directory: &Path, peer_urls: Vec<String>) -> io::Result<Self> {
+    pub fn open(member_directory: &Path, peers: Vec<SeedMember>) -> io::Result<Self> {
         let path = member_directory.join(FILE_NAME);
         let stored = metadata_file::read::<HealthRecord>(&path).map_err(|error| {
             let advice =
@@ -176,12 +164,14 @@ impl Health {
             io::Error::new(error.kind(), format!("{error}: {advice}"))
         })?;
         let record = stored.clone().unwrap_or_else(|| HealthRecord {
-            peer_urls,
+            peers,
             totals: HealthStats { created_at: now(), ..HealthStats::default() },
             ..HealthRecord::default()
         });
         Ok(Self {
             path: Some(path),
+            inherited: record.corruption.clone(),
+            last_failure: Mutex::default(),
             record: Mutex::new(record),
             stored: Mutex::new(stored.unwrap_or_default()),
             is_scrub_requested: AtomicBool::new(false),
@@ -205,25 +195,32 @@ impl Health {
         }
     }
 
-    /// Records corruption, unless equally or more severe corruption is already recorded.
+    /// Records a failed read, or a hash mismatch.
     pub fn report(&self, kind: CorruptionKind, reason: &str) {
         // Strip the generic advice from log and engine errors. `Health::problem` adds more specific advice.
         let reason = reason.split(metastore_raft_log::CORRUPTION_ADVICE).next().unwrap_or(reason);
         let reason = reason.split(engine::CORRUPTION_ADVICE).next().unwrap_or(reason);
+        let observation = match kind {
+            CorruptionKind::Hash => Observation::HashDiffers,
+            _ => Observation::ReadFailed,
+        };
+        *self.last_failure.lock() = Some((kind, reason.to_owned()));
+
         let mut is_new = false;
         self.update_best_effort(|record| {
-            let known = record.corruption.as_ref();
-            is_new = known.is_none_or(|known| known.kind < kind);
+            // A suspicion must not hide, or be confirmed by, the failures of another part.
+            is_new = record.corruption.as_ref().is_none_or(|known| {
+                known.kind < kind || known.kind != kind && known.state != State::Damaged
+            });
             if is_new {
-                let is_repair_scheduled = kind == CorruptionKind::Hash
-                    || known.is_some_and(|known| known.is_repair_scheduled);
+                record.totals.detections += 1;
                 record.corruption = Some(Corruption {
                     kind,
                     reason: reason.to_owned(),
-                    is_repair_scheduled,
-                    log: None,
+                    state: State::Intact.after(observation),
+                    number: record.totals.detections,
+                    restart: None,
                 });
-                record.totals.detections += 1;
             }
         });
         if is_new {
@@ -254,53 +251,121 @@ impl Health {
         self.record.lock().corruption.clone()
     }
 
-    /// Whether the member has started too many repairs recently to start another.
-    pub fn is_rate_limited(&self) -> bool {
-        self.record.lock().is_rate_limited()
+    /// The state of the storage, apart from any repair in progress.
+    pub fn state(&self) -> State {
+        self.record.lock().corruption.as_ref().map_or(State::Intact, |known| known.state)
     }
 
-    /// Schedules a repair for the next start. Returns false if there is no corruption, or the record cannot be written.
-    pub fn schedule_repair(&self) -> bool {
-        let scheduled = self.update(|record| {
-            if let Some(corruption) = &mut record.corruption {
-                corruption.is_repair_scheduled = true;
-            }
-        });
-        if let Err(error) = &scheduled {
-            tracing::error!(%error, "cannot schedule a repair");
+    /// What the member knows about the entries that it has acknowledged, if its log ends at `last`.
+    pub fn log_condition(&self, last: Option<LogPosition>) -> LogCondition {
+        match self.recovery() {
+            None => LogCondition::EndsAt(last),
+            Some(Recovery::CatchingUp(target)) => LogCondition::EndsAt(last.max(target)),
+            Some(Recovery::Unconfirmed) => LogCondition::Unknown,
         }
-        scheduled.is_ok() && self.corruption().is_some()
     }
 
-    /// Saves the vote and last log position before a repair, so that recovery needs no confirmation from a quorum.
-    pub fn save_log_summary(&self, state: LogState) {
+    /// The situation of a stopped member that has not yet looked for a replacement.
+    pub fn situation(&self, kind: CorruptionKind, log: LogCondition) -> Situation {
+        let record = self.record.lock();
+        Situation {
+            kind,
+            log,
+            is_running: false,
+            has_peers: !record.peers.is_empty(),
+            is_rate_limited: record.is_rate_limited(),
+            lacks_local_copy: false,
+            leader: None,
+        }
+    }
+
+    /// Records that a verification of `suspected` ended in the latest failed read.
+    pub fn record_failed_verification(&self, suspected: Option<&Corruption>) {
+        if let Some((kind, reason)) = self.last_failure.lock().clone() {
+            let observation = Observation::VerificationFailed { is_io_error: is_io_error(&reason) };
+            if suspected.is_some_and(|suspected| suspected.kind == kind) {
+                self.observe(suspected, observation, Some(reason));
+            }
+        }
+    }
+
+    /// Records that a verification found no damage. `suspected` was recorded before it began.
+    pub fn record_passed_verification(&self, suspected: Option<&Corruption>) {
+        self.observe(suspected, Observation::VerificationPassed, None);
+        if self.corruption().is_none() {
+            *self.last_failure.lock() = None;
+        }
+    }
+
+    fn observe(
+        &self,
+        subject: Option<&Corruption>,
+        observation: Observation,
+        reason: Option<String>,
+    ) {
         self.update_best_effort(|record| {
-            if let Some(corruption) =
-                record.corruption.as_mut().filter(|recorded| recorded.is_repair_scheduled)
-            {
-                corruption.log = Some(state.into());
+            let is_subject = |known: &&mut Corruption| {
+                subject.is_some_and(|subject| subject.number == known.number)
+            };
+            let Some(known) = record.corruption.as_mut().filter(is_subject) else {
+                return;
+            };
+
+            let before = known.state;
+            known.state = before.after(observation);
+            if known.state == State::Intact {
+                tracing::warn!(
+                    reason = known.reason,
+                    "the storage is intact: the error was transient"
+                );
+                record.corruption = None;
+            } else if known.state == State::Damaged && before != State::Damaged {
+                known.reason = reason.unwrap_or_else(|| known.reason.clone());
+                tracing::error!(reason = known.reason, "confirmed storage corruption");
             }
         });
     }
 
-    /// Postpones a scheduled store repair, which needs a peer with intact storage. Returns the peer URLs, so that the
-    /// caller can wait for such a peer and then [schedule](Health::schedule_repair) the repair again. If the member
-    /// restarts before then, it tries to open its existing store, unless the store had a hash mismatch.
-    pub fn postpone_store_repair(&self) -> Option<Vec<String>> {
-        let record = self.record();
-        let corruption = record.corruption.as_ref()?;
-        let can_repair = !record.peer_urls.is_empty() && !record.is_rate_limited();
-        if !corruption.is_repair_scheduled || corruption.kind == CorruptionKind::Log || !can_repair
-        {
-            return None;
+    /// Records that this process ends. Returns whether it must restart, which it does not if it
+    /// failed for a reason other than a read, or if the record cannot be written.
+    pub fn record_restart(&self, restart: Restart) -> bool {
+        if restart == Restart::Failed {
+            if self.last_failure.lock().is_none() {
+                return false;
+            }
+            // Running was a verification of what the previous process suspected.
+            self.record_failed_verification(self.inherited.as_ref());
         }
-        self.update_best_effort(HealthRecord::postpone);
-        Some(record.peer_urls)
+
+        let recorded = self.update(|record| {
+            if let Some(corruption) = &mut record.corruption {
+                corruption.restart = Some(restart);
+            }
+        });
+        if let Err(error) = &recorded {
+            tracing::error!(%error, "cannot record the state of the storage");
+        }
+        recorded.is_ok()
     }
 
-    /// Records the peer URLs of the other voters.
-    pub fn set_peer_urls(&self, peer_urls: Vec<String>) {
-        self.update_best_effort(|record| record.peer_urls = peer_urls);
+    /// Why the previous process restarted. Only one start gets the reason, so a member that is
+    /// killed while it waits for a repair tries its files again.
+    pub fn take_restart(&self) -> Option<Restart> {
+        let mut restart = None;
+        self.update_best_effort(|record| {
+            restart = record.corruption.as_mut().and_then(|corruption| corruption.restart.take());
+        });
+        restart
+    }
+
+    /// The other voters, as last recorded.
+    pub fn peers(&self) -> Vec<SeedMember> {
+        self.record.lock().peers.clone()
+    }
+
+    /// Records the other voters.
+    pub fn set_peers(&self, peers: Vec<SeedMember>) {
+        self.update_best_effort(|record| record.peers = peers);
     }
 
     /// Records that `--force-new-cluster` has durably made this member the only one. Its log is now authoritative.
@@ -310,23 +375,14 @@ impl Health {
     pub fn record_forced_new_cluster(&self) -> io::Result<()> {
         self.update(|record| {
             record.repair = None;
-            record.peer_urls.clear();
+            record.peers.clear();
             record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
         })
     }
 
-    /// Records a scrub that found no damage. Clears `prior_corruption`, which predates the scrub, unless a
-    /// repair is scheduled.
-    pub fn record_clean_scrub(&self, prior_corruption: Option<&Corruption>) {
-        self.update_best_effort(|record| {
-            record.totals.scrubbed_at = now();
-            let is_transient = |recorded: &mut Corruption| {
-                Some(&*recorded) == prior_corruption && !recorded.is_repair_scheduled
-            };
-            if let Some(cleared) = record.corruption.take_if(is_transient) {
-                tracing::warn!(reason = cleared.reason, "a scrub found the storage intact again");
-            }
-        });
+    /// Records the time of a scrub that found no damage.
+    pub fn record_clean_scrub(&self) {
+        self.update_best_effort(|record| record.totals.scrubbed_at = now());
     }
 
     /// Whether a scrub was requested since the last call.
@@ -340,16 +396,19 @@ impl Health {
     }
 
     /// The entry for `Status.errors`, or `None` if no corruption is known and no repair is in progress.
+    /// This alone decides whether a member's storage counts as healthy.
     pub fn problem(&self) -> Option<String> {
         let record = self.record.lock();
-        if let Some(Corruption { reason, .. }) = &record.corruption {
-            let advice = if record.peer_urls.is_empty() {
+        if let Some(Corruption { reason, state, .. }) = &record.corruption {
+            let advice = if record.peers.is_empty() {
                 "no other member can repair the storage, and this member might not start again: stop all writers and save a snapshot now; \
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
+            } else if *state != State::Damaged {
+                "a read has failed, and the member is verifying its files"
             } else if record.is_rate_limited() {
-                FAILING_DISK_ADVICE
+                Obstacle::FailingDisk.advice()
             } else {
-                "the repair begins when a member with intact storage is the leader"
+                Obstacle::NoLeader.advice()
             };
             return Some(format!("{CORRUPT}: {advice}; the cause: {reason}"));
         }

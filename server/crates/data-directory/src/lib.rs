@@ -27,3 +27,4 @@ pub mod members;
 mod metadata_file;
 pub mod ownership;
 pub mod repair;
+pub mod repair_rule;

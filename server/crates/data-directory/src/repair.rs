@@ -1,33 +1,29 @@
-//! The part of a repair that runs at startup, before consensus.
+//! The file operations of a repair. They run while consensus is stopped, and only when
+//! [`crate::repair_rule`] calls for them.
 //!
-//! | Problem | What is quarantined | What the member does next |
-//! |---|---|---|
-//! | The log has lost its tail | nothing | waits until a quorum of the others confirms a leader |
-//! | The log is corrupt or missing | the log | waits until a quorum of the others confirms a leader |
-//! | The store is corrupt, or its hash differs | store, snapshot and log | catches up; keeps its vote and last log position |
-//! | The store of a single member is corrupt | the store | replays its own snapshot and log, if they are intact |
-//!
-//! The log is discarded with the store, because a leader only sends a snapshot to a member that lacks entries.
+//! The log is quarantined with a damaged store, because a leader only sends a snapshot to a member
+//! that lacks entries.
 
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 use std::{fs, io};
 
 use metastore_consensus::{Recovery, StorageHealth};
-use metastore_proto::storage_status::FAILING_DISK_ADVICE;
 use metastore_raft_log::repair::{QUARANTINE_PREFIX, has_segments, quarantine};
-use metastore_raft_log::{Disk, LogError, LogPosition, RaftLog, RealDisk};
+use metastore_raft_log::{
+    Disk, LogError, LogIdentity, LogOptions, LogState, RaftLog, RealDisk, Tail,
+};
 use metastore_store::EngineError;
+use metastore_store::engine::{Engine, Table};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::recent::event;
 
+use crate::applied_position::{APPLIED_KEY, decode_row};
 use crate::engines::EngineDirectory;
-use crate::health::{
-    Corruption, CorruptionKind, Health, HealthRecord, LogSummary, Repair, RepairStep,
-    UNREPAIRABLE_ADVICE,
-};
+use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep, Restart};
+use crate::repair_rule::{Action, CorruptionKind, LogCondition, Situation, decide};
 
-/// Why a member's storage cannot be opened. A restart alone will not help.
+/// Why a member's storage cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum RepairError {
     /// The storage is corrupt and cannot be repaired automatically.
@@ -38,6 +34,9 @@ pub enum RepairError {
         /// The next step for the administrator.
         advice: &'static str,
     },
+    /// The log is damaged or unreadable. This is recorded, so the next start can repair it.
+    #[error("cannot open the log: {0}")]
+    DamagedLog(String),
     /// The log could not be opened.
     #[error("cannot open the log: {}", .0.full_message())]
     Log(#[from] LogError),
@@ -54,159 +53,315 @@ const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corru
 const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
     members, create the WAL directory with an empty file named `lock` in it";
 
-/// A member's storage at startup.
-pub struct Storage<'a> {
-    /// The engine directory, with its [`Health`].
-    pub engines: &'a EngineDirectory,
+/// One of the `open` functions of [`RaftLog`].
+pub type OpenLog = fn(Arc<dyn Disk>, &Path, LogIdentity, LogOptions) -> Result<RaftLog, LogError>;
+
+/// A member's storage while consensus is stopped.
+pub struct Storage {
+    /// The record of corruption and repairs.
+    pub health: Arc<Health>,
     /// `<data-dir>/member`.
-    pub member_directory: &'a Path,
+    pub member_directory: PathBuf,
     /// The file system that holds the Raft log.
-    pub disk: &'a dyn Disk,
+    pub disk: Arc<dyn Disk>,
     /// The Raft log (WAL) directory.
-    pub log_directory: &'a Path,
+    pub log_directory: PathBuf,
+    /// The member that owns the log.
+    pub log_identity: LogIdentity,
+    /// The log's options.
+    pub log_options: LogOptions,
+    /// Opens the log, or starts a new one.
+    pub open_log: OpenLog,
     /// Whether `--wal-dir` is set. If so, an empty directory may be an unmounted volume.
     pub has_dedicated_wal_dir: bool,
-    /// Opens the log, or starts a new one.
-    pub open_log: &'a dyn Fn() -> Result<RaftLog, LogError>,
     /// Whether an earlier run created the log.
     pub log_exists: bool,
     /// `--force-new-cluster`: the administrator accepts the loss of missing log entries.
     pub force_new_cluster: bool,
 }
 
-impl Storage<'_> {
-    /// Opens the log. Begins or resumes a repair if the log is damaged, or if one was scheduled.
+/// The result of an attempt to open the log. The texts say what is wrong.
+enum LogFiles {
+    Intact(RaftLog),
+    LostTail(RaftLog, String),
+    Missing(String),
+    Unreadable(String),
+}
+
+/// Confirmed damage that the member's own files cannot repair.
+pub struct PendingRepair {
+    /// The facts for [`decide`]. The caller adds the leader.
+    pub situation: Situation,
+    /// The damage.
+    pub corruption: Corruption,
+    /// The state of the log, if it is intact.
+    log: Option<LogState>,
+}
+
+impl Storage {
+    /// Opens the log, and resumes an interrupted repair. Damage is recorded, but not repaired.
     ///
     /// # Errors
-    /// [`RepairError::Unrepairable`], with advice for the administrator, or a log, engine or I/O error. No data is deleted.
+    /// [`RepairError::DamagedLog`]: restart. Any other error needs the administrator.
     pub fn open(&self) -> Result<RaftLog, RepairError> {
-        let log = self.open_or_repair()?;
+        let record = self.health.record();
+        let under_repair =
+            record.repair.as_ref().filter(|repair| repair.kind != CorruptionKind::Log);
+        let diverged =
+            record.corruption.as_ref().filter(|known| known.kind == CorruptionKind::Hash);
+        let reason =
+            under_repair.map(|repair| &repair.reason).or(diverged.map(|known| &known.reason));
+        if let Some(reason) = reason.filter(|_| self.force_new_cluster).cloned() {
+            return Err(RepairError::Unrepairable { reason, advice: FORCE_NEW_CLUSTER_ADVICE });
+        }
+
+        let log = match self.inspect_log()? {
+            LogFiles::Intact(log) => log,
+            LogFiles::LostTail(log, reason) if self.force_new_cluster => {
+                self.record_lost_entries(reason, RepairStep::AwaitConfirmation)?;
+                log
+            }
+            LogFiles::Missing(reason) if self.force_new_cluster => {
+                self.record_lost_entries(reason, RepairStep::AwaitConfirmation)?;
+                self.open_log()?
+            }
+            LogFiles::Unreadable(reason) if self.force_new_cluster => {
+                return Err(RepairError::Unrepairable { reason, advice: FORCE_NEW_CLUSTER_ADVICE });
+            }
+            LogFiles::LostTail(_, reason)
+            | LogFiles::Missing(reason)
+            | LogFiles::Unreadable(reason) => {
+                self.health.report(CorruptionKind::Log, &reason);
+                return Err(RepairError::DamagedLog(reason));
+            }
+        };
+
         // A full disk must not prevent startup.
-        self.engines
-            .health()
+        self.health
             .update_best_effort(|record| record.has_dedicated_wal_dir = self.has_dedicated_wal_dir);
         Ok(log)
     }
 
-    fn open_or_repair(&self) -> Result<RaftLog, RepairError> {
-        let health = self.engines.health();
-        let record = health.record();
-        if let Some(repair) = &record.repair {
-            if self.force_new_cluster && repair.kind != CorruptionKind::Log {
-                return Err(RepairError::Unrepairable {
-                    reason: repair.reason.clone(),
-                    advice: FORCE_NEW_CLUSTER_ADVICE,
-                });
-            }
-            if matches!(repair.step, RepairStep::Quarantine | RepairStep::CreateLog) {
-                return self.replace_log();
-            }
-        }
-        let path = self.log_directory.display();
-        if self.log_exists && !has_segments(self.disk, self.log_directory)? {
-            let reason = format!("the log files in {path} are gone");
-            let has_lock = self.disk.open(&self.log_directory.join("lock")).is_ok();
-            if self.force_new_cluster {
-                self.record_lost_entries(reason)?;
-            } else if (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir) && !has_lock {
-                return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
-            } else {
-                health.report(CorruptionKind::Log, &reason);
-                return self.begin_repair(None);
-            }
-        }
-        let log = match (self.open_log)() {
-            Ok(log) => log,
-            Err(error) if error.is_corruption() => {
-                health.report(CorruptionKind::Log, &error.full_message());
-                return self.begin_repair(None);
-            }
-            Err(error) => return Err(error.into()),
-        };
-        if record.corruption.is_some_and(|corruption| corruption.is_repair_scheduled) {
-            return self.begin_repair(Some(log));
-        }
-        if log.has_lost_tail() && health.recovery() != Some(Recovery::Unconfirmed) {
-            let reason = format!(
-                "the log in {path} has lost its tail: it ends before its last synced write"
-            );
-            if !self.force_new_cluster {
-                self.check_repairable(&reason, !record.peer_urls.is_empty())?;
-            }
-            self.record_lost_entries(reason)?;
-        }
-        Ok(log)
+    fn open_log(&self) -> Result<RaftLog, LogError> {
+        let (disk, options) = (Arc::clone(&self.disk), self.log_options.clone());
+        (self.open_log)(disk, &self.log_directory, self.log_identity, options)
     }
 
-    /// Records that log entries were lost, so that the member does not vote. Must precede any write to the log.
-    fn record_lost_entries(&self, reason: String) -> io::Result<()> {
+    fn inspect_log(&self) -> Result<LogFiles, RepairError> {
+        let record = self.health.record();
+        let path = self.log_directory.display();
+        let is_being_replaced = record.repair.is_some_and(|repair| {
+            matches!(repair.step, RepairStep::Quarantine | RepairStep::CreateLog)
+        });
+        if !is_being_replaced && self.log_exists && !has_segments(&*self.disk, &self.log_directory)?
+        {
+            let reason = format!("the log files in {path} are gone");
+            let may_be_unmounted = (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir)
+                && self.disk.open(&self.log_directory.join("lock")).is_err();
+            if may_be_unmounted && !self.force_new_cluster {
+                return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
+            }
+            return Ok(LogFiles::Missing(reason));
+        }
+
+        let log = if is_being_replaced {
+            self.replace_log()
+        } else {
+            self.open_log().map_err(Into::into)
+        };
+        match log {
+            Ok(log)
+                if log.has_lost_tail() && self.health.recovery() != Some(Recovery::Unconfirmed) =>
+            {
+                let reason = format!(
+                    "the log in {path} has lost its tail: it ends before its last synced write"
+                );
+                Ok(LogFiles::LostTail(log, reason))
+            }
+            Err(RepairError::Log(error)) if error.is_corruption() => {
+                Ok(LogFiles::Unreadable(error.full_message()))
+            }
+            log => log.map(LogFiles::Intact),
+        }
+    }
+
+    /// Repairs confirmed damage as far as that needs no leader. Returns `None` if the member should
+    /// now try to run.
+    ///
+    /// # Errors
+    /// A log, engine or I/O error. No data is lost, and the next start tries again.
+    pub fn repair_locally(
+        &self,
+        engines: &EngineDirectory,
+        corruption: Corruption,
+        restart: Restart,
+    ) -> Result<Option<PendingRepair>, RepairError> {
+        let Corruption { kind, state, reason, .. } = corruption.clone();
+        // RocksDB repeats a background error until it is reopened, so verify in this process too.
+        if kind == CorruptionKind::Store && restart == Restart::ForRepair && is_intact(engines)? {
+            self.health.record_passed_verification(Some(&corruption));
+            return Ok(None);
+        }
+
+        let (mut log, mut is_missing) = (None, false);
+        let condition = match self.inspect_log()? {
+            LogFiles::Intact(_) if kind == CorruptionKind::Log => {
+                self.health.record_passed_verification(Some(&corruption));
+                return Ok(None);
+            }
+            LogFiles::Intact(intact) => self.health.log_condition(log.insert(intact.state()).last),
+            LogFiles::LostTail(..) => LogCondition::Incomplete,
+            LogFiles::Missing(_) => {
+                is_missing = true;
+                LogCondition::Incomplete
+            }
+            LogFiles::Unreadable(_) => LogCondition::Unknown,
+        };
+
+        let mut situation = self.health.situation(kind, condition);
+        let is_repaired = match decide(state, &situation) {
+            Action::PurgeLog => self.purge_unreadable_log(engines, &reason)?,
+            Action::RebuildStore => self.rebuild_store(engines, log.as_ref(), &reason)?,
+            Action::RefillLog => {
+                let step =
+                    if is_missing { RepairStep::CreateLog } else { RepairStep::AwaitConfirmation };
+                self.record_lost_entries(reason, step)?;
+                true
+            }
+            Action::Run | Action::Verify | Action::Stop | Action::Replace | Action::Wait(_) => {
+                false
+            }
+        };
+        situation.lacks_local_copy = true;
+        Ok((!is_repaired).then_some(PendingRepair { situation, corruption, log }))
+    }
+
+    /// Verifies a suspect log after consensus has stopped, and purges any damage. Unlike the next
+    /// process, this one still has the vote, the newest entries and the unflushed writes in memory.
+    ///
+    /// # Errors
+    /// A log, engine or I/O error. No data is lost, and the next start tries again.
+    pub fn repair_open_log(
+        &self,
+        log: &RaftLog,
+        engines: &EngineDirectory,
+        engine: &dyn Engine,
+    ) -> Result<(), RepairError> {
+        let suspected = self.health.corruption();
+        if suspected.as_ref().is_none_or(|suspected| suspected.kind != CorruptionKind::Log) {
+            return Ok(());
+        }
+        log.close();
+        match log.verify(&mut |_| {}) {
+            Err(error) if error.is_corruption() => {
+                self.health.report(CorruptionKind::Log, &error.full_message());
+                self.health.record_failed_verification(suspected.as_ref());
+            }
+            result => return Ok(result?),
+        }
+
+        let condition = self.health.log_condition(log.state().last);
+        let situation = self.health.situation(CorruptionKind::Log, condition);
+        if let Some(Corruption { state, reason, .. }) = self.health.corruption()
+            && decide(state, &situation) == Action::PurgeLog
+            && let Some(position) = engines.build_verified_snapshot(engine)?
+        {
+            self.purge_log(&log.close_with_tail(position)?, &reason)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a snapshot of the store covers the damaged part of the log.
+    fn purge_unreadable_log(
+        &self,
+        engines: &EngineDirectory,
+        reason: &str,
+    ) -> Result<bool, RepairError> {
+        let purge = || {
+            let engine = engines.open()?;
+            let applied = decode_row(engine.get_row(Table::Meta, APPLIED_KEY)?)?.position;
+            let Some(applied) = applied else {
+                return Ok(false);
+            };
+            let disk = Arc::clone(&self.disk);
+            let Some(tail) = Tail::read(disk, &self.log_directory, self.log_identity, applied)?
+            else {
+                return Ok(false);
+            };
+
+            engines.build_verified_snapshot(&*engine)?;
+            self.purge_log(&tail, reason)?;
+            Ok(true)
+        };
+        match purge() {
+            Err(RepairError::Engine(error)) if error.is_corruption() => Ok(false),
+            result => result,
+        }
+    }
+
+    /// Replaces the log with `tail`. A verified snapshot must cover the entries before it.
+    fn purge_log(&self, tail: &Tail, reason: &str) -> Result<(), RepairError> {
+        tracing::warn!(reason, "starting storage repair; purging the applied part of the log");
+        // A single member's vote cannot conflict with another.
+        let needs_vote = tail.may_lack_vote() && !self.health.peers().is_empty();
+        if needs_vote {
+            self.record_lost_entries(reason.to_owned(), RepairStep::AwaitConfirmation)?;
+        }
+
+        tail.replace_log(Arc::clone(&self.disk), &self.log_directory, self.log_identity)?;
+        if !needs_vote {
+            self.health.update(|record| {
+                record.count_repair();
+                record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
+            })?;
+            tracing::info!("finished storage repair; a snapshot replaces the damaged entries");
+        }
+        Ok(())
+    }
+
+    /// Records that log entries or the vote were lost, so that the member does not vote. Must
+    /// precede any write to the log.
+    fn record_lost_entries(&self, reason: String, step: RepairStep) -> io::Result<()> {
         tracing::error!(reason, "detected storage corruption: acknowledged entries may be lost");
-        self.engines.health().update(|record| {
-            record.totals.detections += 1;
-            record.count_repair();
+        // Retrying a step that was interrupted is not another repair.
+        let is_retry = self.health.recovery() == Some(Recovery::Unconfirmed);
+        self.health.update(|record| {
+            if !is_retry {
+                record.count_repair();
+            }
+            record.corruption.take_if(|corruption| corruption.kind == CorruptionKind::Log);
             let kind = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.kind);
-            let step = RepairStep::AwaitConfirmation;
             record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged: None });
         })
     }
 
-    /// Fails unless a repair can start now. `has_source` says whether a peer or local files can supply the data.
-    fn check_repairable(&self, reason: &str, has_source: bool) -> Result<(), RepairError> {
-        let health = self.engines.health();
-        let unrepairable =
-            |advice| Err(RepairError::Unrepairable { reason: reason.to_owned(), advice });
-        if self.force_new_cluster && has_source {
-            return unrepairable(FORCE_NEW_CLUSTER_ADVICE);
-        }
-        if has_source && !health.is_rate_limited() {
-            return Ok(());
-        }
-        health.update(HealthRecord::postpone)?;
-        unrepairable(if has_source { FAILING_DISK_ADVICE } else { UNREPAIRABLE_ADVICE })
-    }
-
-    /// Starts repairing the recorded corruption. `log` is `None` if it could not be opened.
-    fn begin_repair(&self, log: Option<RaftLog>) -> Result<RaftLog, RepairError> {
-        let health = self.engines.health();
-        let record = health.record();
-        let Corruption { kind, reason, is_repair_scheduled, log: saved_summary } =
-            record.corruption.expect("the caller has found or recorded corruption");
-        let intact_log = log.filter(|log| !log.has_lost_tail());
-        if record.peer_urls.is_empty() {
-            return self.rebuild_locally(intact_log, kind, &reason);
-        }
-        self.check_repairable(&reason, true)?;
-        // Unless a store repair is scheduled, repair only the log: the store must not be quarantined until a leader
-        // with intact storage is known.
-        let kind = if is_repair_scheduled { kind } else { CorruptionKind::Log };
-        let summary = intact_log.map(|log| {
-            log.close();
-            LogSummary::from(log.state())
-        });
-        let previous_repair = record.repair;
-        let kind = previous_repair.as_ref().map_or(kind, |repair| repair.kind.max(kind));
-        let is_summary_trusted =
-            previous_repair.as_ref().is_none_or(|repair| repair.step == RepairStep::CatchUp);
-        let summary = summary.or(saved_summary).filter(|_| is_summary_trusted);
-        let last = summary.as_ref().and_then(|summary| summary.last);
-        let repair = Repair {
-            kind,
-            reason,
-            step: RepairStep::Quarantine,
-            vote: summary.map(|summary| summary.vote),
-            acknowledged: last.max(previous_repair.as_ref().and_then(|repair| repair.acknowledged)),
+    /// Commits to [`Action::Replace`]. [`Storage::open`] then moves the files.
+    ///
+    /// # Errors
+    /// An I/O error if the repair cannot be recorded. Nothing has changed.
+    pub fn begin_replacement(&self, pending: PendingRepair) -> io::Result<()> {
+        let Corruption { kind, reason, .. } = pending.corruption;
+        let (vote, last) = match (pending.situation.log, pending.log) {
+            (LogCondition::EndsAt(last), Some(log)) => {
+                (Some(log.vote.unwrap_or_default().to_vec()), last)
+            }
+            _ => (None, None),
         };
-        health.update(|record| {
+        let acknowledged = last.map(|last| (last.term.0, last.index.0));
+
+        self.health.update(|record| {
             record.count_repair();
-            record.corruption.take_if(|corruption| corruption.kind <= kind);
-            record.repair = Some(repair);
-        })?;
-        self.replace_log()
+            record.corruption = None;
+            // An unfinished repair of the store has left it incomplete.
+            let kind = record.repair.as_ref().map_or(kind, |repair| repair.kind.max(kind));
+            let step = RepairStep::Quarantine;
+            record.repair = Some(Repair { kind, reason, step, vote, acknowledged });
+        })
     }
 
     /// Quarantines the damaged files, and starts a new log with the vote of the old one.
     fn replace_log(&self) -> Result<RaftLog, RepairError> {
-        let health = self.engines.health();
+        let health = &self.health;
         let repair = health.record().repair.expect("the caller has recorded a repair");
         let advance =
             |step| health.update(|record| record.repair = Some(Repair { step, ..repair.clone() }));
@@ -215,10 +370,14 @@ impl Storage<'_> {
             if repair.kind != CorruptionKind::Log {
                 self.quarantine_store(&["snapshot", "store"])?;
             }
-            quarantine(self.disk, self.log_directory, &self.quarantine_name())?;
+            quarantine(&*self.disk, &self.log_directory, &self.quarantine_name())?;
             advance(RepairStep::CreateLog)?;
+        } else if !has_segments(&*self.disk, &self.log_directory)? {
+            // A deleted log may have left its other files behind.
+            quarantine(&*self.disk, &self.log_directory, &self.quarantine_name())?;
         }
-        let log = (self.open_log)()?;
+
+        let log = self.open_log()?;
         let Some(vote) = &repair.vote else {
             advance(RepairStep::AwaitConfirmation)?;
             return Ok(log);
@@ -234,41 +393,35 @@ impl Storage<'_> {
         Ok(log)
     }
 
-    /// Rebuilds a single member's store from its own snapshot and log.
-    fn rebuild_locally(
+    /// Quarantines a single member's store, if its own snapshot and `log` can replace the store.
+    fn rebuild_store(
         &self,
-        log: Option<RaftLog>,
-        kind: CorruptionKind,
+        engines: &EngineDirectory,
+        log: Option<&LogState>,
         reason: &str,
-    ) -> Result<RaftLog, RepairError> {
-        let to_quarantine: Option<&[&str]> = match &log {
-            // Opening the log has verified all of it.
-            Some(_) if kind == CorruptionKind::Log => Some(&[]),
-            Some(log) if kind == CorruptionKind::Store => match log.state().purged {
-                None => Some(&["snapshot", "store"]),
-                purged => self.has_intact_snapshot(purged).then_some(&["store"]),
-            },
-            _ => None,
+    ) -> Result<bool, RepairError> {
+        let has_intact_snapshot = |purged| {
+            engines.newest_snapshot().ok().flatten().is_some_and(|snapshot| {
+                snapshot.applied.position >= purged
+                    && engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
+            })
         };
-        self.check_repairable(reason, to_quarantine.is_some())?;
-        let health = self.engines.health();
-        health.update(HealthRecord::count_repair)?;
-        log_repair_start(reason, &self.quarantine_name());
-        self.quarantine_store(to_quarantine.unwrap_or_default())?;
-        health.update(|record| record.corruption = None)?;
-        tracing::info!("finished storage repair; replaying the snapshot and the log");
-        Ok(log.expect("there is nothing to rebuild from without a log"))
-    }
+        let to_quarantine: &[&str] = match log.map(|log| log.purged) {
+            Some(None) => &["snapshot", "store"],
+            Some(purged) if has_intact_snapshot(purged) => &["store"],
+            _ => return Ok(false),
+        };
 
-    fn has_intact_snapshot(&self, purged: Option<LogPosition>) -> bool {
-        self.engines.newest_snapshot().ok().flatten().is_some_and(|snapshot| {
-            snapshot.applied.position >= purged
-                && self.engines.verify(&snapshot.directory, &mut |_| {}).is_ok()
-        })
+        self.health.update(HealthRecord::count_repair)?;
+        log_repair_start(reason, &self.quarantine_name());
+        self.quarantine_store(to_quarantine)?;
+        self.health.update(|record| record.corruption = None)?;
+        tracing::info!("finished storage repair; replaying the snapshot and the log");
+        Ok(true)
     }
 
     fn quarantine_name(&self) -> String {
-        format!("{QUARANTINE_PREFIX}{}", self.engines.health().totals().repairs)
+        format!("{QUARANTINE_PREFIX}{}", self.health.totals().repairs)
     }
 
     /// Quarantines the named engine directories and recreates them empty. Idempotent.
@@ -290,6 +443,14 @@ impl Storage<'_> {
             RealDisk.create_directory(&from)?;
         }
         Ok(())
+    }
+}
+
+/// Whether the store opens and passes its verification.
+fn is_intact(engines: &EngineDirectory) -> Result<bool, EngineError> {
+    match engines.open().and_then(|engine| engines.verify_live(&*engine, &mut |_| {})) {
+        Err(error) if error.is_corruption() => Ok(false),
+        result => result.map(|()| true),
     }
 }
 

@@ -123,6 +123,7 @@ pub struct Member {
     pub health: Arc<Health>,
     state_machine: Arc<StateMachine>,
     scrubs: scrub::ScrubState,
+    source_scrub: parking_lot::Mutex<repair::SourceScrub>,
     /// Held while this member defragments its store.
     defragment_lock: tokio::sync::Mutex<()>,
     started: Instant,
@@ -175,6 +176,7 @@ impl Member {
             health: Arc::clone(state_machine.engines().health()),
             state_machine,
             scrubs: scrub::ScrubState::default(),
+            source_scrub: parking_lot::Mutex::default(),
             options,
             defragment_lock: tokio::sync::Mutex::default(),
             started: Instant::now(),

@@ -1,65 +1,220 @@
-//! Limits the impact of corruption on a running member. The repair itself runs after a process restart:
-//! see [`metastore_data_directory::repair`].
+//! Gathers the facts for the [repair rule](metastore_data_directory::repair_rule), and acts on it.
+//!
+//! ```text
+//! wait_until_repair_is_due ─► stop consensus ─► prepare_restart ─► exec ─► repair_before_start
+//! ```
+//!
+//! A member that fails to start or continue because of a read also enters at `prepare_restart`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use metastore_consensus::StorageHealth;
-use metastore_data_directory::health::CorruptionKind;
+use metastore_data_directory::engines::EngineDirectory;
+use metastore_data_directory::health::{Corruption, CorruptionKind, Restart};
+use metastore_data_directory::identity::SeedMember;
+use metastore_data_directory::repair::{PendingRepair, RepairError, Storage};
+use metastore_data_directory::repair_rule::{Action, Leader, Obstacle, Situation, State, decide};
 use metastore_proto::MemberId;
-use metastore_proto::etcdserverpb::StatusResponse;
 use metastore_proto::storage_status::is_intact;
-use metastore_proto::v1::ScrubResponse;
-use metastore_replication::{PeerCall, PeerResponse};
+use metastore_raft_log::RaftLog;
+use metastore_replication::PeerCall;
+use tokio::time::{Instant, sleep};
 
-use crate::Member;
+use crate::scrub::ScrubRate;
+use crate::{Member, StateMachine};
 
 /// How often the storage health record is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The delay between attempts to start a repair, in election timeouts. It leaves time for the election that follows a
-/// failed leadership transfer.
+/// The delay between verifications and between attempts to start a repair, in election timeouts. It
+/// leaves time for the election that follows a failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
+/// How long a stopped member waits for a leader before it tries its own files again.
+const WAIT_ELECTION_TIMEOUTS: u32 = 10;
+/// How long a leader's scrub vouches for its storage. It spans the damaged member's restart.
+const VERIFIED_ELECTION_TIMEOUTS: u32 = 30;
 
-/// Resolves when the member should restart to repair itself. Meanwhile, a corrupt leader transfers its leadership.
+/// The latest scrub that this member ran because another member needs its data.
+#[derive(Clone, Copy, Default)]
+pub(crate) enum SourceScrub {
+    #[default]
+    NotStarted,
+    Running,
+    PassedAt(Instant),
+    FailedAt(Instant),
+}
+
+/// Resolves when the member should restart to repair itself. Meanwhile, it verifies suspect
+/// storage, and transfers its leadership if the store fails that verification.
 pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     let replication = &member.replication;
+    // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
+    let mut is_inherited = member.health.state() == State::Damaged;
     while replication.sleep(POLL_INTERVAL).await {
-        member.record_peer_urls();
-        let Some(corruption) = member.health.corruption() else {
+        member.record_peers();
+        if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
+            // The scrub records its result.
+            let _ = member.scrub(ScrubRate::Urgent).await;
+        }
+        let Some(Corruption { kind, state, .. }) = member.health.corruption() else {
             continue;
         };
-        if replication.is_leader() {
+
+        if kind != CorruptionKind::Log && state != State::Suspect(0) && replication.is_leader() {
             member.transfer_to_intact_voter().await;
         }
-        let is_due = corruption.kind == CorruptionKind::Hash
-            || (!member.health.is_rate_limited()
-                && member.has_intact_leader(corruption.kind).await);
-        if is_due && (member.health.schedule_repair() || corruption.kind == CorruptionKind::Hash) {
-            return;
+
+        let log = member.health.log_condition(replication.consensus.log_state().last);
+        let mut situation = Situation { is_running: true, ..member.health.situation(kind, log) };
+        if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
+            situation.leader = member.find_repair_source().await;
         }
-        replication.sleep(RETRY_ELECTION_TIMEOUTS * replication.election_timeout()).await;
+        let delay = match decide(state, &situation) {
+            Action::Wait(Obstacle::UnverifiedLeader) => POLL_INTERVAL,
+            Action::Run | Action::Verify | Action::Wait(_) => {
+                RETRY_ELECTION_TIMEOUTS * replication.election_timeout()
+            }
+            Action::Stop
+            | Action::PurgeLog
+            | Action::RebuildStore
+            | Action::RefillLog
+            | Action::Replace => return,
+        };
+        replication.sleep(delay).await;
     }
     std::future::pending().await
 }
 
-impl Member {
-    fn record_peer_urls(&self) {
-        let voters = self.replication.consensus.voters();
-        // Do not record the URLs during a repair: while the member catches up, it replays outdated memberships.
-        if !voters.is_empty() && self.health.recovery().is_none() {
-            let member_list = self.member_list.current();
-            let others = voters.iter().filter(|id| **id != self.replication.member_id);
-            let records: Option<Vec<_>> = others.map(|id| member_list.members.get(id)).collect();
-            // The applied member list may still lack a voter that is already in the Raft log.
-            if let Some(records) = records {
-                let urls = records.into_iter().flat_map(|member| member.peer_urls.clone());
-                self.health.set_peer_urls(urls.collect());
+/// Returns whether a process that has stopped must restart. `opened` is given if consensus has run.
+pub fn prepare_restart(
+    storage: &Storage,
+    opened: Option<(&RaftLog, &StateMachine)>,
+    restart: Restart,
+) -> bool {
+    if let Some((log, state_machine)) = opened {
+        let engine = state_machine.keyspace().reader().engine();
+        if let Err(error) = storage.repair_open_log(log, state_machine.engines(), &*engine) {
+            tracing::warn!(%error, "cannot purge the damaged log before the restart");
+        }
+    }
+    // The restart would keep --force-new-cluster, and remove the other members again.
+    storage.health.record_restart(restart) && !storage.force_new_cluster
+}
+
+/// Repairs what made the previous process restart, or waits for a while if that is not possible.
+/// The member must then try to run. `find_leader` calls [`Member::find_repair_source`] on the peers.
+///
+/// # Errors
+/// [`RepairError::Unrepairable`] if a single member needs its administrator, or a log, engine or
+/// I/O error. No data is lost.
+pub async fn repair_before_start<F: Future<Output = Vec<Leader>>>(
+    storage: &Storage,
+    engines: &EngineDirectory,
+    election_timeout: Duration,
+    find_leader: impl Fn() -> F,
+) -> Result<(), RepairError> {
+    let restart = storage.health.take_restart();
+    let Some(corruption) = storage.health.corruption().filter(|_| !storage.force_new_cluster)
+    else {
+        return Ok(());
+    };
+    let is_diverged = corruption.kind == CorruptionKind::Hash;
+    let Some(restart) = restart.or(is_diverged.then_some(Restart::Failed)) else {
+        return Ok(());
+    };
+
+    // Starting is the verification.
+    if let State::Suspect(io_errors) = corruption.state {
+        let first_delay = election_timeout / 10;
+        sleep(if io_errors == 0 {
+            first_delay
+        } else {
+            RETRY_ELECTION_TIMEOUTS * election_timeout
+        })
+        .await;
+        return Ok(());
+    }
+
+    match storage.repair_locally(engines, corruption, restart)? {
+        Some(pending) => {
+            replace_from_leader(storage, pending, restart, election_timeout, find_leader).await
+        }
+        None => Ok(()),
+    }
+}
+
+async fn replace_from_leader<F: Future<Output = Vec<Leader>>>(
+    storage: &Storage,
+    pending: PendingRepair,
+    restart: Restart,
+    election_timeout: Duration,
+    find_leader: impl Fn() -> F,
+) -> Result<(), RepairError> {
+    let Corruption { kind, state, reason, .. } = pending.corruption.clone();
+    let must_not_run = kind == CorruptionKind::Hash;
+    let wait = WAIT_ELECTION_TIMEOUTS * election_timeout;
+    let deadline = Instant::now() + if restart == Restart::Failed { wait } else { Duration::ZERO };
+    let (mut has_waited, mut logged) = (false, None);
+    loop {
+        let mut situation = Situation {
+            is_rate_limited: storage.health.situation(kind, pending.situation.log).is_rate_limited,
+            ..pending.situation
+        };
+        if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
+            let leaders = find_leader().await.into_iter();
+            situation.leader = leaders.max_by_key(|leader| (leader.last.0, leader.is_verified));
+        }
+
+        let obstacle = match decide(state, &situation) {
+            Action::Wait(obstacle) => obstacle,
+            Action::Replace if must_not_run || !has_waited => {
+                return Ok(storage.begin_replacement(pending)?);
             }
+            // The outage that left the cluster without a leader may be over for this member too.
+            _ => return Ok(()),
+        };
+        let advice = obstacle.advice();
+        if obstacle == Obstacle::NoPeers && !pending.corruption.is_io_error() {
+            return Err(RepairError::Unrepairable { reason, advice });
+        }
+        if logged.is_none_or(|(last, at): (_, Instant)| last != obstacle || at.elapsed() >= wait) {
+            logged = Some((obstacle, Instant::now()));
+            tracing::warn!(reason, advice, "cannot repair the storage yet; keeping all files");
+        }
+
+        has_waited |= obstacle != Obstacle::UnverifiedLeader;
+        if has_waited && !must_not_run && Instant::now() >= deadline {
+            return Ok(());
+        }
+        sleep(election_timeout / 4).await;
+    }
+}
+
+impl Member {
+    fn record_peers(&self) {
+        let voters = self.replication.consensus.voters();
+        // During a repair, the member replays outdated memberships.
+        if voters.is_empty() || self.health.recovery().is_some() {
+            return;
+        }
+
+        let member_list = self.member_list.current();
+        let others = voters.iter().filter(|id| **id != self.replication.member_id);
+        let peers = others.map(|id| {
+            let member = member_list.members.get(id)?;
+            let (name, peer_urls) = (member.name.clone(), member.peer_urls.clone());
+            Some(SeedMember { id: *id, name, peer_urls, is_learner: false })
+        });
+        // The applied member list may still lack a voter that is already in the Raft log.
+        if let Some(peers) = peers.collect() {
+            self.health.set_peers(peers);
         }
     }
 
-    async fn is_intact(&self, member: MemberId) -> bool {
+    /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and
+    /// the operator go by the same report.
+    pub(crate) async fn is_healthy(&self, member: MemberId) -> bool {
         self.member_status(member).await.is_ok_and(|status| is_intact(&status.errors))
     }
 
@@ -73,7 +228,7 @@ impl Member {
         });
         peers.sort_by_key(|peer| std::cmp::Reverse(peer.matched));
         for peer in peers {
-            if !self.is_intact(peer.id).await {
+            if !self.is_healthy(peer.id).await {
                 continue;
             }
             let to = format!("{:x}", peer.id);
@@ -87,37 +242,61 @@ impl Member {
         }
     }
 
-    /// Whether the leader is another member that can repair this `kind` of corruption. Before a store repair, asks the
-    /// leader to run a scrub: if the leader is corrupt too, this member's store may be the best copy.
-    pub(crate) async fn has_intact_leader(&self, kind: CorruptionKind) -> bool {
-        let leader = self.replication.leader().filter(|id| *id != self.replication.member_id);
-        let Some(leader) = leader else {
-            return false;
+    /// Returns the leader's report for a damaged member, or `None` if no intact leader responds.
+    /// The leader starts a scrub unless it has just passed one.
+    pub async fn find_repair_source(self: &Arc<Self>) -> Option<Leader> {
+        let replication = &self.replication;
+        let Some(leader) = replication.leader().filter(|id| *id != replication.member_id) else {
+            return self.report_as_repair_source().await;
         };
-        // Do not use `call_member`: it looks up the leader in the member list, which is empty during a repair.
-        let call = async |call: PeerCall, timeout: Duration| {
-            let consensus = &self.replication.consensus;
-            consensus.call_peer(leader, call as u32, Bytes::new(), timeout).await.ok()
-        };
-        let status = call(PeerCall::Status, self.replication.status_timeout()).await;
-        let status = status.and_then(|body| PeerResponse::decode_result(body).ok());
-        if !status.is_some_and(|status: StatusResponse| is_intact(&status.errors)) {
-            return false;
+
+        // Do not use `call_member`: it needs the member list, which is empty during a repair.
+        let (call, timeout) = (PeerCall::RepairSource as u32, replication.status_timeout());
+        let response = replication.consensus.call_peer(leader, call, Bytes::new(), timeout).await;
+        serde_json::from_slice(&response.ok()?).ok()?
+    }
+
+    /// This member's own report, or `None` unless it is an intact leader.
+    pub(crate) async fn report_as_repair_source(self: &Arc<Self>) -> Option<Leader> {
+        let consensus = &self.replication.consensus;
+        let read = if consensus.is_leader() { consensus.read_index().await.ok() } else { None };
+        let last = consensus.leader_log_end().await?;
+        if self.health.problem().is_some() {
+            return None;
         }
-        if kind == CorruptionKind::Log {
-            return true;
-        }
-        // No timeout, because scrub time grows with the store. A leader whose disk hangs loses its leadership anyway.
-        let leader_changed = async {
-            while self.replication.leader() == Some(leader) {
-                tokio::time::sleep(POLL_INTERVAL).await;
+
+        Some(Leader {
+            has_quorum: read.is_some_and(|read| read.term == last.term),
+            last: (last.term.0, last.index.0),
+            is_verified: self.verify_as_repair_source()?,
+        })
+    }
+
+    /// Whether a scrub has just passed, or `None` if one has just failed. Otherwise starts one.
+    fn verify_as_repair_source(self: &Arc<Self>) -> Option<bool> {
+        let timeout = self.replication.election_timeout();
+        let mut scrub = self.source_scrub.lock();
+        match *scrub {
+            SourceScrub::Running => return Some(false),
+            SourceScrub::PassedAt(at) if at.elapsed() < VERIFIED_ELECTION_TIMEOUTS * timeout => {
+                return Some(true);
             }
-        };
-        let scrub = tokio::select! {
-            biased;
-            body = call(PeerCall::Scrub, Duration::MAX) => body.and_then(|body| PeerResponse::decode_result(body).ok()),
-            () = leader_changed => None,
-        };
-        scrub.is_some_and(|response: ScrubResponse| response.corruption.is_empty())
+            SourceScrub::FailedAt(at) if at.elapsed() < RETRY_ELECTION_TIMEOUTS * timeout => {
+                return None;
+            }
+            _ => *scrub = SourceScrub::Running,
+        }
+
+        let member = Arc::clone(self);
+        tokio::spawn(async move {
+            let result = member.scrub(ScrubRate::Urgent).await;
+            *member.source_scrub.lock() = match result {
+                Ok(response) if response.corruption.is_empty() => {
+                    SourceScrub::PassedAt(Instant::now())
+                }
+                _ => SourceScrub::FailedAt(Instant::now()),
+            };
+        });
+        Some(false)
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use metastore_consensus::StorageHealth;
 use metastore_consensus::state_machine::StateMachine as _;
-use metastore_data_directory::health::{self, CorruptionKind};
+use metastore_data_directory::health::{self, Corruption, CorruptionKind};
 use metastore_data_directory::repair::quarantine_directories;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
@@ -77,12 +77,12 @@ impl Member {
         self.scrubs.urgent_count.fetch_add(urgent_increment, Ordering::Relaxed);
         let running = self.scrubs.running.lock();
         let (started, known_corruption) = (Instant::now(), self.health.corruption());
-        let result = self.verify_storage(&mut self.rate_limiter());
+        let result = self.verify_storage(known_corruption.as_ref(), &mut self.rate_limiter());
         drop(running);
         self.scrubs.urgent_count.fetch_sub(urgent_increment, Ordering::Relaxed);
         match &result {
             Ok(None) => {
-                self.health.record_clean_scrub(known_corruption.as_ref());
+                self.health.record_clean_scrub();
                 tracing::info!(took = ?started.elapsed(), "finished scrub");
             }
             Ok(Some(corruption)) => tracing::error!(corruption, "a scrub found corruption"),
@@ -94,6 +94,7 @@ impl Member {
     /// Records and returns the first corruption found. A corrupt snapshot is rebuilt immediately.
     fn verify_storage(
         &self,
+        suspected: Option<&Corruption>,
         throttle: &mut dyn FnMut(usize),
     ) -> Result<Option<String>, RequestError> {
         let engines = self.state_machine.engines();
@@ -102,6 +103,7 @@ impl Member {
                 let reason =
                     format!("a checkpoint of the live store failed its verification: {error}");
                 self.health.report(CorruptionKind::Store, &reason);
+                self.health.record_failed_verification(suspected);
                 return Ok(Some(reason));
             }
             result => result?,
@@ -109,10 +111,15 @@ impl Member {
         let consensus = &self.replication.consensus;
         match consensus.verify_log(throttle) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.health.record_failed_verification(suspected);
                 return Ok(Some(error.to_string()));
             }
             result => result.map_err(|error| RequestError::Unknown(error.to_string()))?,
         }
+        // Checksums say nothing about a hash mismatch.
+        let suspected = suspected.filter(|suspected| suspected.kind != CorruptionKind::Hash);
+        self.health.record_passed_verification(suspected);
+
         let Some(snapshot) = self.state_machine.current_snapshot() else {
             return Ok(None);
         };
@@ -192,7 +199,11 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
                  or salvage the data as docs/self-healing.md describes"
             );
         }
-        if needs_space && member.has_intact_leader(CorruptionKind::Store).await {
+        let log = member.health.log_condition(member.replication.consensus.log_state().last);
+        if needs_space
+            && let Some(leader) = member.find_repair_source().await
+            && leader.check_replaces(log).is_ok()
+        {
             member.remove_quarantined_files(true).await;
             needs_space = false;
         }
@@ -220,7 +231,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             Duration::from_secs(age) >= interval
                 && last_attempt.is_none_or(|at| now - at >= interval.min(RETRY_INTERVAL))
         });
-        // Corruption that is still unrepaired may have been a transient error. Recheck it with exponential backoff.
+        // Even confirmed damage can go away, for example when a volume returns. Recheck it with exponential backoff.
         if member.health.corruption().is_none() {
             (rechecked_at, recheck_delay) = (now, RECHECK_INTERVAL_MIN);
         }

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, DiskLock};
 use crate::error::LogError;
 use crate::segment::{
-    FIRST_WRITE_BYTES, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME, segment_name,
+    FIRST_WRITE_BYTES, LOCK_NAME, SPARE_NAME, Segment, SegmentHeader, UNFINISHED_SPARE_NAME,
+    segment_name,
 };
 use crate::types::LogIdentity;
 
@@ -31,6 +32,17 @@ impl LogDirectory {
 
     pub fn segment_path(&self, sequence: u64) -> PathBuf {
         self.file_path(&segment_name(sequence))
+    }
+
+    /// Creates the directory if it is missing, and locks it.
+    pub fn lock(&self) -> Result<Box<dyn DiskLock>, LogError> {
+        let Self { disk, path, .. } = self;
+        disk.create_directory(path).map_err(LogError::io("create the directory", path))?;
+        let lock_path = self.file_path(LOCK_NAME);
+        disk.lock(&lock_path).map_err(|source| match source.kind() {
+            io::ErrorKind::WouldBlock => LogError::Locked { path: lock_path.clone() },
+            _ => LogError::io("lock", &lock_path)(source),
+        })
     }
 
     /// Creates the spare: a zeroed file that will become the next segment. A background thread passes `stop`, a flag

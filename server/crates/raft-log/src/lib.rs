@@ -43,6 +43,7 @@ mod shared;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod synced_end;
+mod tail;
 mod types;
 mod writer;
 
@@ -50,4 +51,5 @@ pub use disk::{Disk, DiskFile, DiskLock, RealDisk};
 pub use error::{CORRUPTION_ADVICE, LogError};
 pub use log::RaftLog;
 pub use metastore_proto::{LogIndex, MemberId, Term};
+pub use tail::Tail;
 pub use types::{Completion, LogEntry, LogIdentity, LogOptions, LogPosition, LogState, Observer};

@@ -17,9 +17,10 @@ use crate::index::IndexPoint;
 use crate::record::{RecordKind, decode_position, entry_record_bytes, record_bytes};
 use crate::recovery::{active_segment, recover};
 use crate::repair::verify_segment;
-use crate::segment::{LOCK_NAME, RecordReader, Segment, VOTE_BYTES_MAX};
+use crate::segment::{RecordReader, Segment, VOTE_BYTES_MAX};
 use crate::shared::{Failure, Inner, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
+use crate::tail::Tail;
 use crate::types::{
     Completion, LogEntry, LogIdentity, LogIndex, LogOptions, LogPosition, LogState,
     is_valid_next_index, next_index,
@@ -359,7 +360,7 @@ impl RaftLog {
         let mut budget = ReadBudget::new(max_bytes);
         let mut next = from.0;
         while next < to.0 {
-            match self.read_batch(next, to.0, &mut budget, &mut entries) {
+            match self.read_batch(next, to.0, true, &mut budget, &mut entries) {
                 Ok(()) => {}
                 // The log was truncated or purged meanwhile. What we have read is still valid.
                 Err(error) if !error.is_fatal() && !entries.is_empty() => break,
@@ -372,6 +373,24 @@ impl RaftLog {
             next = batch_end;
         }
         Ok(entries)
+    }
+
+    /// Closes the log, and returns its vote and the entries after `after`. They come from memory
+    /// where possible, so this can succeed although files are damaged or were deleted.
+    ///
+    /// # Errors
+    /// A [`LogError`] if one of the entries was purged or cannot be read. Keep the log's files.
+    pub fn close_with_tail(&self, after: LogPosition) -> Result<Tail, LogError> {
+        self.close();
+        let LogState { vote, last, .. } = self.state();
+        let sequence = active_segment(&self.handle.shared.inner.lock().segments).sequence;
+
+        let (first, end) = (after.index.0 + 1, next_index(last).unwrap_or(0));
+        let (mut entries, mut budget) = (Vec::new(), ReadBudget::new(usize::MAX));
+        while first + (entries.len() as u64) < end {
+            self.read_batch(first + entries.len() as u64, end, false, &mut budget, &mut entries)?;
+        }
+        Ok(Tail { after, entries, vote, may_lack_vote: false, sequence })
     }
 
     /// Whether this entry is in the log but not in the cache.
@@ -388,12 +407,15 @@ impl RaftLog {
         &self,
         next: u64,
         to: u64,
+        must_be_usable: bool,
         budget: &mut ReadBudget,
         entries: &mut Vec<LogEntry>,
     ) -> Result<(), LogError> {
         let (segment, point, end) = {
             let inner = self.handle.shared.inner.lock();
-            inner.check_usable().map_err(|failure| LogError::Failed { reason: failure.message })?;
+            if must_be_usable && let Err(failure) = inner.check_usable() {
+                return Err(LogError::Failed { reason: failure.message });
+            }
             match inner.state.purged {
                 Some(purged) if next <= purged.index.0 => return Err(LogError::Purged { purged }),
                 _ => {}
@@ -576,13 +598,8 @@ fn open_shared_and_writer(
     background_threads: bool,
 ) -> Result<(Arc<Shared>, Writer), LogError> {
     check_options(&options)?;
-    disk.create_directory(path).map_err(LogError::io("create the directory", path))?;
-    let lock_path = path.join(LOCK_NAME);
-    let lock = disk.lock(&lock_path).map_err(|source| match source.kind() {
-        io::ErrorKind::WouldBlock => LogError::Locked { path: lock_path.clone() },
-        _ => LogError::io("lock", &lock_path)(source),
-    })?;
     let directory = LogDirectory { disk, path: path.to_owned(), identity };
+    let lock = directory.lock()?;
     let recovered = recover(&directory, options.segment_bytes)?;
     let end = (active_segment(&recovered.segments).sequence, recovered.offset);
     let synced_end = SyncedEnd::open(&directory, end)?;

@@ -92,6 +92,17 @@ impl RecordHeader {
         })
     }
 
+    /// Whether this record, found at `offset`, can follow one of `group`. Otherwise it is left over
+    /// from a torn write.
+    pub fn continues_log(&self, offset: u64, group: u64, group_start: u64) -> bool {
+        let start = u64::from(self.group_start);
+        if self.group == group {
+            start == group_start
+        } else {
+            self.group > group && start == offset
+        }
+    }
+
     /// The size of the whole record, including padding.
     pub fn record_bytes(&self) -> u64 {
         record_bytes(self.payload_bytes as usize)

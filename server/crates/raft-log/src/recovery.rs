@@ -17,7 +17,7 @@ use bytes::Bytes;
 use crate::directory::LogDirectory;
 use crate::error::LogError;
 use crate::index::{IndexPoint, PointSpacing, SparseIndex};
-use crate::record::{RECORD_HEADER_BYTES, RecordHeader, RecordKind, decode_position};
+use crate::record::{RECORD_HEADER_BYTES, RecordKind, decode_position};
 use crate::repair::QUARANTINE_PREFIX;
 use crate::segment::{
     HEADER_BYTES, LOCK_NAME, RecordReader, SPARE_NAME, Segment, SegmentHeader,
@@ -220,7 +220,7 @@ impl Replay {
             let Some((header, payload)) = record else {
                 break;
             };
-            if !self.is_in_group_order(&header) {
+            if !header.continues_log(self.offset, self.group, self.group_start) {
                 break;
             }
             self.group = header.group;
@@ -240,15 +240,6 @@ impl Replay {
             )),
             Some(_) => Ok(()),
             None => self.check_tail(segment, &mut reader),
-        }
-    }
-
-    fn is_in_group_order(&self, header: &RecordHeader) -> bool {
-        let start = u64::from(header.group_start);
-        if header.group == self.group {
-            start == self.group_start
-        } else {
-            header.group > self.group && start == self.offset
         }
     }
 

@@ -41,6 +41,7 @@ struct State {
     power_fails_at: Option<u64>,
     powered_off: bool,
     sync_error: bool,
+    failing_reads: u64,
     read_only: bool,
     capacity_bytes: Option<u64>,
 }
@@ -152,6 +153,11 @@ impl SimulatedDisk {
     /// Sets whether file syncs fail with an I/O error.
     pub fn set_sync_error(&self, fails: bool) {
         self.state.lock().sync_error = fails;
+    }
+
+    /// Makes the next `count` reads fail with `EIO`, without damaging any file.
+    pub fn fail_reads(&self, count: u64) {
+        self.state.lock().failing_reads = count;
     }
 
     /// Sets whether the file system is read-only.
@@ -455,8 +461,12 @@ impl DiskFile for SimulatedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let state = self.state.lock();
+        let mut state = self.state.lock();
         self.check_alive(&state)?;
+        if state.failing_reads > 0 {
+            state.failing_reads -= 1;
+            return Err(rustix::io::Errno::IO.into());
+        }
         let offset = offset as usize;
         let content = &state.files[&self.file].content;
         let bytes =

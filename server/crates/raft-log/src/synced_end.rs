@@ -10,6 +10,7 @@
 //!        16  crc32c    u32   of the bytes before it
 //! ```
 
+use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -33,17 +34,34 @@ pub(crate) struct SyncedEnd {
 }
 
 impl SyncedEnd {
+    /// Reads the recorded position. Returns `None` if the file is missing, or a crash has torn it.
+    pub fn read(directory: &LogDirectory) -> Result<Option<SegmentOffset>, LogError> {
+        let path = directory.file_path(SYNCED_END_NAME);
+        let mut bytes = [0; FILE_BYTES];
+        if let Err(error) = directory.disk.open(&path).and_then(|file| file.read_at(&mut bytes, 0))
+        {
+            return match error.kind() {
+                io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => Ok(None),
+                _ => Err(LogError::io("read", &path)(error)),
+            };
+        }
+        Ok(decode(&bytes))
+    }
+
     /// Opens or creates the `end` file for a log that ends at `end`. Corrupt contents are ignored.
     pub fn open(directory: &LogDirectory, end: SegmentOffset) -> Result<Self, LogError> {
+        let is_ahead = Self::read(directory)? > Some(end);
         let path = directory.file_path(SYNCED_END_NAME);
-        let file = directory.disk.open(&path).or_else(|_| directory.disk.create(&path));
+        let file = directory.disk.open(&path).or_else(|error| match error.kind() {
+            io::ErrorKind::NotFound => directory.disk.create(&path),
+            _ => Err(error),
+        });
         let file = file.map_err(LogError::io("create", &path))?;
-        let mut bytes = [0; FILE_BYTES];
-        let is_valid = file.read_at(&mut bytes, 0).is_ok()
-            && crc32c::crc32c(&bytes[..16]) == u32_at(&bytes, 16);
-        let is_ahead = is_valid && (u64_at(&bytes, 0), u64_at(&bytes, 8)) > end;
         let mut synced_end = Self { file, path, is_ahead };
-        if !is_ahead {
+        if is_ahead {
+            // A power failure must not destroy the only evidence of the loss.
+            synced_end.file.sync_data().map_err(LogError::io("sync", &synced_end.path))?;
+        } else {
             // The log is durable up to `end`. This write allocates the block, so later ones work on a full disk.
             synced_end.write(end)?;
         }

@@ -6,11 +6,11 @@ mod support;
 use std::sync::Arc;
 
 use metastore_raft_log::simulation::SimulatedDisk;
-use metastore_raft_log::{LogError, LogOptions, RaftLog};
+use metastore_raft_log::{Disk, LogError, LogOptions, RaftLog, Tail};
 use rand::Rng;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
-use support::{Driver, IDENTITY, Model, log_directory, small_options, with_seeds};
+use support::{Change, Driver, IDENTITY, Model, log_directory, small_options, with_seeds};
 
 fn open(disk: &SimulatedDisk, options: &LogOptions, stepwise: bool) -> Result<RaftLog, LogError> {
     let open = if stepwise { RaftLog::open_stepwise } else { RaftLog::open_inline };
@@ -151,5 +151,65 @@ fn state_recovered_after_a_failed_sync_is_durable() {
         disk.lose_power();
         restart(&disk, random);
         driver.check_recovered(&open(&disk, &options, true).unwrap());
+    });
+}
+
+/// Flips a bit or zeroes a sector of a random segment.
+fn damage(disk: &SimulatedDisk, random: &mut StdRng) {
+    let mut names = disk.list(log_directory()).unwrap();
+    names.retain(|name| name.starts_with('0'));
+    let path = log_directory().join(&names[random.random_range(0..names.len())]);
+    let mut content = disk.content(&path).unwrap();
+    let offset = random.random_range(0..=content.iter().rposition(|byte| *byte != 0).unwrap());
+    if random.random() {
+        content[offset] ^= 1 << random.random_range(0..8);
+    } else {
+        content[offset / 512 * 512..][..512].fill(0);
+    }
+    disk.write_file(&path, content);
+}
+
+#[test]
+fn purging_a_damaged_log_keeps_its_tail_and_survives_power_failures() {
+    with_seeds(150, |random| {
+        let (disk, options) = (SimulatedDisk::new(), small_options(random));
+        let mut driver = Driver::new(Model::default());
+        let log = open(&disk, &options, false).unwrap();
+        for _ in 0..random.random_range(1..150) {
+            driver.send_random_request(&log, random);
+        }
+        drop(log);
+        // All writes have reached the disk long before it is damaged.
+        disk.restart_machine(&mut |choices| choices - 1);
+
+        let mut expected = driver.model;
+        let index = random.random_range(expected.first_index()..=expected.next_index());
+        let Some(snapshot) = expected.position(index) else {
+            return;
+        };
+        expected.apply(&Change::Purge(snapshot));
+
+        let shared = || Arc::new(disk.clone());
+        assert!(Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap().is_some());
+        damage(&disk, random);
+        let Some(tail) = Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap() else {
+            return;
+        };
+        disk.lose_power_at_operation(random.random_range(1..8));
+        let result = tail.replace_log(shared(), log_directory(), IDENTITY);
+        restart(&disk, random);
+        if result.is_err() {
+            let tail = Tail::read(shared(), log_directory(), IDENTITY, snapshot).unwrap().unwrap();
+            tail.replace_log(shared(), log_directory(), IDENTITY).unwrap();
+        }
+
+        let log = open(&disk, &options, false).unwrap();
+        let actual = Model::from_log(&log);
+        if tail.may_lack_vote() {
+            expected.vote.clone_from(&actual.vote);
+        }
+        assert_eq!(actual, expected);
+        assert!(!log.has_lost_tail());
+        log.verify(&mut |_| {}).unwrap();
     });
 }

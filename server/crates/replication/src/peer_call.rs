@@ -36,8 +36,8 @@ pub enum PeerCall {
     Defragment = 20,
     /// Transfers leadership. Takes the target's member ID (8 bytes); returns an empty [`PeerResponse`].
     MoveLeader = 21,
-    /// Verifies the member's storage without a rate limit. Returns a `ScrubResponse` in a [`PeerResponse`].
-    Scrub = 25,
+    /// Whether the member can replace another member's damaged files. Returns its report as JSON.
+    RepairSource = 31,
 }
 
 impl PeerCall {
@@ -55,7 +55,7 @@ impl PeerCall {
             Self::RecentMetricsAndEvents,
             Self::Defragment,
             Self::MoveLeader,
-            Self::Scrub,
+            Self::RepairSource,
         ]
         .into_iter()
         .find(|call| *call as u32 == number)

@@ -25,8 +25,8 @@ pub const DOWNGRADE_ENABLED_PATH: &str = "/downgrade/enabled";
 pub const MEMBERS_PATH: &str = "/members";
 /// Peer response header that carries the cluster id.
 pub const CLUSTER_ID_HEADER: &str = "x-etcd-cluster-id";
-/// Peer response header that is set unless the member has detected storage corruption.
-pub const STORAGE_INTACT_HEADER: &str = "x-metastore-storage-intact";
+/// Path on a peer port that reports whether the leader can replace a member's damaged files.
+pub const REPAIR_SOURCE_PATH: &str = "/repair/source";
 /// Request header that asks for a linearizable read of [`MEMBERS_PATH`].
 pub const LINEARIZABLE_HEADER: &str = "x-metastore-linearizable";
 /// Response header that is set if that read failed, and the list may be out of date.
@@ -96,7 +96,7 @@ impl HttpEndpoints {
     /// Handles a request on a peer port.
     pub async fn handle_peer<B>(&self, request: &Request<B>) -> HttpResponse {
         let mut response = match request.uri().path() {
-            VERSION_PATH | DOWNGRADE_ENABLED_PATH | MEMBERS_PATH
+            VERSION_PATH | DOWNGRADE_ENABLED_PATH | MEMBERS_PATH | REPAIR_SOURCE_PATH
                 if request.method() != Method::GET =>
             {
                 method_not_allowed("GET")
@@ -107,6 +107,10 @@ impl HttpEndpoints {
                 self.linearizable_members().await
             }
             MEMBERS_PATH => self.members(),
+            REPAIR_SOURCE_PATH => {
+                let leader = self.member.find_repair_source().await;
+                text(StatusCode::OK, "application/json", serde_json::json!(leader).to_string())
+            }
             "/raft/probing" => {
                 let body = format!(r#"{{"OK":true,"Now":"{}"}}"#, timestamp(SystemTime::now()));
                 text(StatusCode::OK, PLAIN_TEXT, body + "\n")
@@ -114,9 +118,6 @@ impl HttpEndpoints {
             _ => not_found(),
         };
         let headers = response.headers_mut();
-        if self.member.health.problem().is_none() {
-            headers.insert(STORAGE_INTACT_HEADER, header::HeaderValue::from_static("true"));
-        }
         if let Ok(id) = format!("{:x}", self.member.keyspace.cluster_id()).parse() {
             headers.insert(CLUSTER_ID_HEADER, id);
         }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures::FutureExt;
+use futures::future::join_all;
 use metastore_consensus::{ChangeError, MembershipChange, TransferError};
 use metastore_data_directory::ids;
 use metastore_network::ListenUrl;
@@ -166,8 +167,8 @@ impl Member {
         // fast, as in etcd, instead of timing out.
         if self.replication.leader().is_none() {
             match &change {
-                Change::Add(member) => self.check_can_add(member)?,
-                Change::Remove(id) => self.check_can_remove(MemberId(*id))?,
+                Change::Add(member) => self.check_can_add(member).await?,
+                Change::Remove(id) => self.check_can_remove(MemberId(*id)).await?,
                 Change::Promote(_) | Change::ForceSingle(_) => {}
             }
         }
@@ -221,7 +222,7 @@ impl Member {
         if !self.replication.is_leader() {
             return Err(LeaderCallError::NotLeader);
         }
-        let consensus_change = match self.check_change(change) {
+        let consensus_change = match self.check_change(change).await {
             // Too few peers are connected. Applying more entries would not change that, so do not check again.
             Err(LeaderCallError::Failed(RequestError::Etcd(EtcdError::Unhealthy))) => {
                 return Err(EtcdError::Unhealthy.into());
@@ -229,7 +230,7 @@ impl Member {
             // Another leader may have made changes that are not applied here yet.
             Err(LeaderCallError::Failed(_)) => {
                 self.replication.catch_up_with_leader().await?;
-                self.check_change(change)?
+                self.check_change(change).await?
             }
             checked => checked?,
         };
@@ -262,21 +263,21 @@ impl Member {
     }
 
     /// Validates a change and translates it into a Raft membership change.
-    fn check_change(&self, change: &Change) -> Result<MembershipChange, LeaderCallError> {
+    async fn check_change(&self, change: &Change) -> Result<MembershipChange, LeaderCallError> {
         let consensus_change = match change {
             Change::Add(member) => {
-                self.check_can_add(member)?;
+                self.check_can_add(member).await?;
                 // In openraft a membership takes effect when appended, in etcd only when committed. A new member
                 // cannot start until its addition is committed, so it must not count towards the quorum for that
                 // commit. It joins as a learner, and `auto_promote_learners` promotes it once it has caught up.
                 MembershipChange::AddLearner(member.id())
             }
             Change::Remove(id) => {
-                self.check_can_remove(MemberId(*id))?;
+                self.check_can_remove(MemberId(*id)).await?;
                 MembershipChange::Remove(MemberId(*id))
             }
             Change::Promote(id) => {
-                self.check_can_promote(MemberId(*id))?;
+                self.check_can_promote(MemberId(*id)).await?;
                 MembershipChange::Promote(MemberId(*id))
             }
             Change::ForceSingle(_) => return Err(EtcdError::MemberNotFound.into()),
@@ -286,7 +287,7 @@ impl Member {
         Ok(consensus_change)
     }
 
-    fn check_can_add(&self, member: &MemberRecord) -> Result<(), RequestError> {
+    async fn check_can_add(&self, member: &MemberRecord) -> Result<(), RequestError> {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
@@ -297,9 +298,11 @@ impl Member {
         // `isConnectedToQuorumAfterAddingNewMemberSince`).
         let voters = self.voter_ids();
         let quorum = quorum_size(voters.len() + 1);
-        let is_sole_voter = voters.len() == 1;
-        if !is_sole_voter && self.replication.count_connected_for(HEALTH_INTERVAL, &voters) < quorum
-        {
+        if voters.len() == 1 {
+            return Ok(());
+        }
+        let healthy = self.healthy_members(&voters).await;
+        if self.replication.count_connected_for(HEALTH_INTERVAL, &healthy) < quorum {
             return Err(EtcdError::Unhealthy.into());
         }
         Ok(())
@@ -327,7 +330,7 @@ impl Member {
         (started == 1 && voters_after == 2) || started >= quorum_size(voters_after)
     }
 
-    fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
+    async fn check_can_promote(&self, id: MemberId) -> Result<(), LeaderCallError> {
         match self.replication.consensus.has_caught_up(id) {
             Some(true) => {}
             Some(false) => return Err(EtcdError::LearnerNotReady.into()),
@@ -340,6 +343,9 @@ impl Member {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
+        if self.member_list.is_learner(id) && !self.is_healthy(id).await {
+            return Err(EtcdError::LearnerNotReady.into());
+        }
         // The learner counts as a started voter of the future quorum.
         let (started, voters) = self.voter_counts(None);
         let voters_after = voters + 1;
@@ -349,7 +355,7 @@ impl Member {
         Ok(())
     }
 
-    fn check_can_remove(&self, id: MemberId) -> Result<(), RequestError> {
+    async fn check_can_remove(&self, id: MemberId) -> Result<(), RequestError> {
         if !self.options.strict_reconfig_check {
             return Ok(());
         }
@@ -362,20 +368,41 @@ impl Member {
         if started < quorum_size(voters) {
             return Err(EtcdError::MemberNotEnoughStarted.into());
         }
-        let is_down = id != self.replication.member_id
-            && self.replication.peer_health.active_for(id).is_none();
-        if is_down {
-            // The member to remove is already down, so the current quorum does not depend on it.
-            return Ok(());
-        }
+
+        let is_down = !self.is_connected(id);
         // The member list includes new voters that cannot vote yet, so check Raft's voters too.
-        for voters in [self.voter_ids(), self.replication.consensus.voters()] {
-            let connected = self.replication.count_connected_for(HEALTH_INTERVAL, &voters);
-            if voters.contains(&id) && connected.saturating_sub(1) < quorum_size(voters.len() - 1) {
+        for mut voters in [self.voter_ids(), self.replication.consensus.voters()] {
+            if !voters.remove(&id) {
+                continue;
+            }
+            let quorum = quorum_size(voters.len());
+            let mut healthy = self.healthy_members(&voters).await;
+            let is_safe = if is_down {
+                // As in etcd, a member that is down can always be removed. But a member under
+                // repair cannot help to commit that, and its repair would wait for the commit.
+                let connected = voters.iter().filter(|voter| self.is_connected(**voter)).count();
+                healthy.len() >= quorum.min(connected)
+            } else {
+                healthy.insert(id);
+                self.replication.count_connected_for(HEALTH_INTERVAL, &healthy) > quorum
+            };
+            if !is_safe {
                 return Err(EtcdError::Unhealthy.into());
             }
         }
         Ok(())
+    }
+
+    fn is_connected(&self, id: MemberId) -> bool {
+        id == self.replication.member_id || self.replication.peer_health.active_for(id).is_some()
+    }
+
+    /// Those of `members` that are connected and [healthy](Self::is_healthy).
+    async fn healthy_members(&self, members: &BTreeSet<MemberId>) -> BTreeSet<MemberId> {
+        let checks = members.iter().copied().map(|id| async move {
+            (self.is_connected(id) && self.is_healthy(id).await).then_some(id)
+        });
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     fn voter_ids(&self) -> BTreeSet<MemberId> {
@@ -417,6 +444,9 @@ pub async fn auto_promote_learners(member: Arc<Member>) {
             continue;
         }
         for id in member.ready_for_promotion() {
+            if !member.is_healthy(id).await {
+                continue;
+            }
             let change = MembershipChange::Promote(id);
             // The entry has no command, so there is no result to check. Failures are retried on the next tick.
             let _ = member.replication.consensus.change_membership(change, Bytes::new()).await;

@@ -18,7 +18,6 @@ use prost::Message;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use crate::scrub::ScrubRate;
 use crate::state_machine::decode_command;
 use crate::{Member, check_keyspace};
 
@@ -88,9 +87,9 @@ async fn dispatch(
             let result = member.defragment().await;
             Ok(PeerResponse::encode_result(result.map_err(LeaderCallError::from)))
         }
-        PeerCall::Scrub => Ok(PeerResponse::encode_result(
-            member.scrub(ScrubRate::Urgent).await.map_err(LeaderCallError::from),
-        )),
+        PeerCall::RepairSource => {
+            Ok(serde_json::to_vec(&member.report_as_repair_source().await)?.into())
+        }
         PeerCall::MoveLeader => {
             let target: [u8; 8] = body[..].try_into().map_err(|_| "invalid body length")?;
             let result = member.move_leader(MemberId(u64::from_be_bytes(target))).await;
@@ -142,7 +141,7 @@ impl PeerHandler for PeerService {
             let response = async move {
                 // Concurrent calls per connection are limited, so free the slot once the caller has timed out.
                 let timeout = match call {
-                    PeerCall::Defragment | PeerCall::HashKv | PeerCall::Scrub => Duration::MAX,
+                    PeerCall::Defragment | PeerCall::HashKv => Duration::MAX,
                     _ => member.replication.request_timeout(),
                 };
                 tokio::time::timeout(timeout, dispatch(member, from, call, body))
@@ -155,7 +154,7 @@ impl PeerHandler for PeerService {
                 PeerCall::Status
                 | PeerCall::RecentMetricsAndEvents
                 | PeerCall::Defragment
-                | PeerCall::Scrub
+                | PeerCall::RepairSource
                 | PeerCall::MoveLeader
                 | PeerCall::HashKv
                 | PeerCall::LeaseRenew
