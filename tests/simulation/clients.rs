@@ -56,6 +56,10 @@ pub(crate) struct Shared {
     pub(crate) max_write_latency_ms: AtomicU64,
     pub(crate) operations: Mutex<Vec<RecordedOp>>,
     pub(crate) watches: Mutex<Vec<WatchRecord>>,
+    /// Whether the history is compacted during this run.
+    pub(crate) compacts: AtomicBool,
+    /// The events that may have been compacted.
+    pub(crate) archived_events: Mutex<Vec<Change>>,
     pub(crate) membership: MembershipChanges,
     /// Whether the workload that grants and revokes permissions is still running.
     pub(crate) changing_permissions: AtomicBool,
@@ -350,13 +354,19 @@ pub(crate) async fn watch_member(
         name: format!("member {member}"),
         prefix: String::new(),
         start_revision: next_revision,
-        with_prev_kv: true,
+        // A compaction may remove the previous value of an event that a watch still gets.
+        with_prev_kv: !shared.compacts.load(Ordering::Relaxed),
         responses: Vec::new(),
     };
     let _ = tokio::time::timeout(duration, async {
         while let Some(output) = responses.recv().await {
             let response = output.to_response();
-            assert!(!response.canceled, "watch cancelled without a compaction: {response:?}");
+            if response.canceled {
+                let is_compacted = response.compact_revision > next_revision;
+                assert!(is_compacted, "watch cancelled without a compaction: {response:?}");
+                next_revision = response.compact_revision;
+                return;
+            }
             if response.created {
                 continue;
             }
@@ -396,9 +406,12 @@ async fn watch(
             () = sender.closed(), if final_revision.is_none() => final_revision = Some(keyspace.reader().revision()),
             output = std::future::poll_fn(|context| stream.poll_next(context)) => {
                 let Some(output) = output else { return };
-                let events = output.to_response().events;
+                let pb::WatchResponse { events, canceled, .. } = output.to_response();
                 delivered_revision = events.last().map_or(delivered_revision, |event| to_change(event).revision);
                 let _ = sender.send(output);
+                if canceled {
+                    return;
+                }
             }
         }
     }

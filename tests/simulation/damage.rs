@@ -1,22 +1,41 @@
-//! Storage corruption, and the scenarios that inject it.
+//! Storage faults, and the scenarios that inject them. Three properties are checked:
 //!
-//! Only a minority of the members is ever damaged, and the membership is fixed until the damaged members are repaired.
+//! * A member whose files were not damaged never repairs them, and the cluster recovers by itself.
+//! * A cluster that could make progress without its damaged members also does so with them.
+//! * No repair gives up the last copy of a committed entry: see `Invariants::log_quarantined`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 
+use metastore_consensus::ConsensusStatus;
+use metastore_data_directory::health::CorruptionKind;
+use metastore_data_directory::repair_rule::Obstacle;
+use metastore_member::scrub::ScrubRate;
 use metastore_raft_log::Disk;
 use rand::Rng;
 use rand::seq::IndexedRandom;
 
 use crate::member::{Crash, Member};
 use crate::{
-    Event, IDEAL, PROGRESS_WRITES, RANDOM_FAULTS, SETTLING_TICKS, Simulation, SimulationPlan,
+    Event, FAULTS_END, IDEAL, PROGRESS_WRITES, RANDOM_FAULTS, SETTLING_TICKS, Simulation,
+    SimulationPlan,
 };
 
 /// How many times one member may be damaged per run. More would exceed the server's limit on storage repairs.
 const CORRUPTIONS_PER_MEMBER_MAX: usize = 2;
 const BLOCK_BYTES: usize = 512;
+/// How RocksDB reports `EIO`.
+pub(crate) const READ_ERROR: &str = "IO error: While pread offset 0 len 53: Input/output error";
+
+/// Which of the initial members may be damaged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Victims {
+    None,
+    /// The membership is fixed, so every member must be repaired.
+    Minority,
+    Any,
+}
 
 /// Damage to the files of a member that is down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,7 +113,11 @@ impl Member {
             (bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1), bytes)
         };
         let member_dir = self.store.directory().join("member");
-        let newest = segments.last().unwrap();
+        // Earlier damage may not have been repaired yet.
+        let Some(newest) = segments.last().filter(|_| member_dir.join("store").exists()) else {
+            return;
+        };
+        self.was_damaged = true;
         match damage {
             Damage::FlippedBitInLog => {
                 let segment = &segments[random_bits % segments.len()];
@@ -169,6 +192,7 @@ impl Member {
             self.disk.write_file(&path, content);
         }
         self.store.prepare_restart(Some(&backup.store)).unwrap();
+        self.was_damaged = true;
         self.environment.invariants.vote_may_be_lost(self.id);
     }
 }
@@ -184,8 +208,7 @@ impl Simulation {
             return;
         };
         let member = &self.members[&id];
-        if !member.is_up() || member.crash_pending.swap(true, std::sync::atomic::Ordering::Relaxed)
-        {
+        if member.endpoint.lock().is_none() || member.crash_pending.swap(true, Ordering::Relaxed) {
             return;
         }
         let position = self.corruption_targets.iter().position(|victim| *victim == id).unwrap();
@@ -203,32 +226,169 @@ impl Simulation {
         let random_bits = self.random.random::<u32>() as usize;
         self.log_event(format!("damage {id}: {damage:?}"));
         self.member(id).damage(damage, random_bits);
+        self.invariants.files_damaged(id, self.tick);
     }
 
-    /// Waits until no member reports corruption or a repair.
+    /// Makes a few reads fail on any number of members, without damaging their files.
+    pub(crate) fn inject_read_errors(&mut self) {
+        for id in self.running() {
+            let (kind, count) = (self.random.random_range(0..7), self.random.random_range(1..=2));
+            let member = &self.members[&id];
+            let what = match kind {
+                0 => {
+                    member.health.report(CorruptionKind::Store, READ_ERROR);
+                    "for a client"
+                }
+                1 => {
+                    member.environment.failing_applies.lock().insert(id);
+                    "while applying"
+                }
+                2 => {
+                    member.disk.fail_reads(count);
+                    drop(self.spawn_on(id, |member| {
+                        Box::pin(async move { member.scrub(ScrubRate::Urgent).await })
+                    }));
+                    "in a scrub"
+                }
+                3 => {
+                    member.disk.fail_reads(count);
+                    self.crash_member(id);
+                    "at its next start"
+                }
+                _ => continue,
+            };
+            self.log_event(format!("a read of {id} fails {what}"));
+        }
+    }
+
+    /// May cut the power or fill the log's disk of a member that has just restarted for a repair.
+    pub(crate) fn disturb_repair(&mut self, id: u64) {
+        if !self.stresses_storage || self.tick >= FAULTS_END {
+            return;
+        }
+        match self.random.random_range(0..6) {
+            0 => {
+                let operations = self.random.random_range(1..=15);
+                self.log_event(format!("{id} will lose power after {operations} disk operations"));
+                self.member(id).crash_pending.store(true, Ordering::Relaxed);
+                self.member(id).disk.lose_power_at_operation(operations);
+                self.schedule(1, 300, Event::Crash { member: id, kind: Crash::PowerLost });
+            }
+            1 if self.members[&id].full_until < self.tick => {
+                let duration = self.random.random_range(100..=1_500);
+                self.log_event(format!("the disk of {id} is full for {duration} ms"));
+                self.member(id).disk.set_capacity(Some(0));
+                self.member(id).full_until = self.tick + duration;
+                self.schedule(duration, duration, Event::FreeSpace { member: id });
+            }
+            _ => {}
+        }
+    }
+
+    /// Fails the run if a process has exited without a good reason.
+    pub(crate) fn handle_exit(&mut self, id: u64, error: &str) {
+        let member = &self.members[&id];
+        if member.started_at < member.full_until {
+            self.log_event(format!("{id} exits because of its full disk"));
+            self.schedule(50, 500, Event::Start { member: id });
+        } else if member.was_damaged && error.contains(Obstacle::NoPeers.advice()) {
+            self.log_event(format!("{id} exits: it is damaged, and the only voter"));
+        } else {
+            self.failures.lock().push(format!("member {id}: {error}"));
+        }
+    }
+
+    pub(crate) fn check_only_damaged_members_were_repaired(&self) -> Result<(), String> {
+        let is_wrong = |member: &&Member| !member.was_damaged && member.health.totals().repairs > 0;
+        match self.members.values().find(is_wrong) {
+            Some(member) => Err(format!("member {} repaired files that were intact", member.id)),
+            None => Ok(()),
+        }
+    }
+
+    /// Waits for writes. Returns false if there are none, and the intact members could not elect a
+    /// leader by themselves either.
+    pub(crate) fn wait_for_progress_if_possible(&mut self) -> Result<bool, String> {
+        let Err(error) = self.wait_for_writes(PROGRESS_WRITES) else {
+            return Ok(true);
+        };
+        let is_damaged = |member: &Member| member.was_damaged && member.health.problem().is_some();
+        if !self.failures.lock().is_empty() || !self.members.values().any(is_damaged) {
+            return Err(error);
+        }
+
+        let mut intact = self.running();
+        intact.retain(|id| !is_damaged(&self.members[id]));
+        let statuses = self.invoke_all(&intact, |member| {
+            Box::pin(async move {
+                (member.replication.member_id, member.replication.consensus.status())
+            })
+        })?;
+        let is_electable = |(id, candidate): &(_, ConsensusStatus)| {
+            let votes = statuses.iter().filter(|(voter, status)| {
+                candidate.voters.contains(voter) && status.last_log <= candidate.last_log
+            });
+            candidate.voters.contains(id) && 2 * votes.count() > candidate.voters.len()
+        };
+        if statuses.iter().any(is_electable) { Err(error) } else { Ok(false) }
+    }
+
+    /// Waits until no member reports corruption or a repair. A removed one may never find a leader.
     pub(crate) fn wait_until_healthy(&mut self) -> Result<(), String> {
         self.step_until("every member is healthy", |sim| {
-            let is_healthy = |member: &Member| member.health.problem().is_none();
+            let removals = sim.shared.membership.removals.lock();
+            let is_healthy = |member: &Member| {
+                member.health.problem().is_none() || removals.contains(&member.id)
+            };
             sim.members.values().filter(|member| member.is_up()).all(is_healthy)
         })
     }
 }
 
-/// Runs three or five members with random faults, and damages a minority of them.
-pub(crate) fn damage_with_faults(seed: u64) -> Result<String, String> {
+/// Runs three or five members with random faults and transient read errors, and damages `victims`.
+pub(crate) fn damage_with_faults(seed: u64, victims: Victims) -> Result<String, String> {
     let initial_members = if seed.is_multiple_of(5) { 5 } else { 3 };
     let plan = SimulationPlan {
         initial_members,
-        changes_members: false,
+        changes_members: victims != Victims::Minority,
+        stresses_storage: true,
         final_additions: 1,
         ..RANDOM_FAULTS
     };
     let mut simulation = Simulation::new(seed, plan);
+
+    let (count, times) = match victims {
+        Victims::None => (0, 0),
+        Victims::Minority => (initial_members / 2, CORRUPTIONS_PER_MEMBER_MAX),
+        // With more damage, few runs would keep a quorum.
+        Victims::Any => (simulation.random.random_range(2..=initial_members), 1),
+    };
     let first = simulation.random.random_range(0..initial_members);
-    let minority = (first..first + initial_members / 2).map(|number| number % initial_members + 1);
-    simulation.corruption_targets =
-        minority.flat_map(|id| [id; CORRUPTIONS_PER_MEMBER_MAX]).collect();
+    let targets = (first..first + count).map(|number| number % initial_members + 1);
+    simulation.corruption_targets = targets.flat_map(|id| vec![id; times]).collect();
     simulation.run()
+}
+
+/// One read fails on each of the two members that have the newest writes. The third, which lacks
+/// these writes, then returns.
+pub(crate) fn read_errors_while_a_member_lags(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, IDEAL);
+    let leader = simulation.wait_for_leader()?;
+    let (follower, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    simulation.member(lagging).crash(Crash::Killed);
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
+
+    let failing_applies = simulation.members[&leader].environment.failing_applies.clone();
+    failing_applies.lock().extend([leader, follower]);
+    simulation.step_until("the leader's read has failed", |_| {
+        !failing_applies.lock().contains(&leader)
+    })?;
+    simulation.handle_event(Event::Start { member: lagging });
+
+    simulation.step_until("both reads have failed", |_| failing_applies.lock().is_empty())?;
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
+    simulation.wait_until_healthy()?;
+    simulation.stop_and_check()
 }
 
 /// A write is committed on the leader and one follower. The follower loses the write, the leader crashes, and the third

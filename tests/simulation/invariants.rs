@@ -6,11 +6,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use metastore_consensus::state_machine::{CommittedEntry, EntryPayload};
+use metastore_consensus::state_machine::{CommittedEntry, EntryPayload, LogPosition};
 use metastore_proto::MemberId;
 use parking_lot::Mutex;
 
 use crate::replay;
+
+/// A leader's report takes time to arrive, so damage that is this recent cannot be known.
+const REPORT_TICKS_MAX: u64 = 20;
+
+/// The end of a member's durable log, and the tick at which its files were damaged since.
+#[derive(Clone, Copy)]
+struct LogCopy {
+    last: (u64, u64),
+    damaged_at: Option<u64>,
+}
 
 #[derive(Default)]
 pub(crate) struct Invariants {
@@ -24,6 +34,7 @@ pub(crate) struct Invariants {
     leaders: Mutex<BTreeMap<u64, u64>>,
     /// The term and command applied at each log index.
     applied: Mutex<BTreeMap<u64, (u64, Bytes)>>,
+    logs: Mutex<BTreeMap<u64, LogCopy>>,
 }
 
 impl Invariants {
@@ -54,6 +65,38 @@ impl Invariants {
     /// Allows a member's term to decrease once, because damage to its log may have destroyed its vote.
     pub(crate) fn vote_may_be_lost(&self, member: u64) {
         self.terms_after_damage.lock().insert(member, 0);
+    }
+
+    /// Records that a running member has synced its log up to `last`.
+    pub(crate) fn log_written(&self, member: u64, last: Option<LogPosition>) {
+        let last = last.map_or((0, 0), |last| (last.term.0, last.index.0));
+        self.logs.lock().insert(member, LogCopy { last, damaged_at: None });
+    }
+
+    pub(crate) fn files_damaged(&self, member: u64, tick: u64) {
+        self.logs.lock().entry(member).and_modify(|copy| copy.damaged_at = Some(tick));
+    }
+
+    /// No repair gives up the last copy of a committed entry: another, undamaged member has it.
+    pub(crate) fn log_quarantined(&self, member: u64, tick: u64) {
+        let mut logs = self.logs.lock();
+        let Some(LogCopy { last, .. }) = logs.remove(&member) else {
+            return;
+        };
+        let applied = self.applied.lock();
+        let mut committed =
+            applied.range(..=last.1).rev().map(|(index, (term, _))| (*term, *index));
+        let Some(needed) = committed.find(|position| *position <= last) else {
+            return;
+        };
+
+        let has_entry = |copy: &LogCopy| {
+            copy.last >= needed && copy.damaged_at.is_none_or(|at| tick - at <= REPORT_TICKS_MAX)
+        };
+        assert!(
+            logs.values().any(has_entry),
+            "member {member} gave up the last copy of the committed entry {needed:?}"
+        );
     }
 
     /// Election safety: a term has one leader, and a quorum will remember that term after a power failure.

@@ -1,7 +1,8 @@
 //! Deterministic simulation of a whole cluster, in one process and in virtual time.
 //!
 //! Each seed picks network and disk conditions: latency, packet loss, bandwidth and sync time. It then injects
-//! partitions, crashes, power failures, pauses and membership changes. Client histories must stay linearizable, watches
+//! partitions, crashes, power failures, pauses, storage faults and membership changes.
+//! Client histories must stay linearizable, watches
 //! must miss no event, and leases must not expire early.
 //!
 //! Members run the server's real code. Disks, network and clocks are simulated, and clients bypass gRPC and call a
@@ -27,7 +28,7 @@ use metastore_member::Member as Server;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::membership_command::Change as MemberChange;
 use metastore_proto::{MemberId, etcdserverpb as pb};
-use metastore_tests::linearizability::{Action, Change, History};
+use metastore_tests::linearizability::{Action, History};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -36,6 +37,7 @@ use tokio::sync::oneshot;
 
 mod administrator;
 mod clients;
+mod compactions;
 mod conditions;
 mod damage;
 mod invariants;
@@ -49,9 +51,9 @@ mod store_disk;
 mod version;
 
 use administrator::{MEMBER_ID_MAX, administrator};
-use clients::{Shared, client, parse_value, watch_member, watcher};
+use clients::{Shared, client, watch_member, watcher};
 use conditions::Conditions;
-use damage::Damage;
+use damage::{Damage, Victims};
 use invariants::Invariants;
 use leases::lease_client;
 use member::{
@@ -125,6 +127,7 @@ enum Event {
     Crash { member: u64, kind: Crash },
     Start { member: u64 },
     HealDisk { member: u64 },
+    FreeSpace { member: u64 },
     TransferLeadership { to: u64 },
     ResetConnections { one: u64, other: u64 },
 }
@@ -137,6 +140,8 @@ pub(crate) struct SimulationPlan {
     pub(crate) has_faults: bool,
     /// Whether the membership changes while random faults are injected.
     pub(crate) changes_members: bool,
+    /// Whether there are transient read errors, faults during repairs, and compactions.
+    pub(crate) stresses_storage: bool,
     /// How many members are added at the end. Before each addition, the newest voter is made leader.
     pub(crate) final_additions: u64,
     /// Whether logs acknowledge writes without syncing them.
@@ -149,6 +154,7 @@ const RANDOM_FAULTS: SimulationPlan = SimulationPlan {
     initial_members: 3,
     has_faults: true,
     changes_members: true,
+    stresses_storage: false,
     final_additions: 2,
     skips_sync: false,
     conditions: None,
@@ -158,6 +164,7 @@ const SCALE_UP: SimulationPlan = SimulationPlan {
     initial_members: 1,
     has_faults: false,
     changes_members: false,
+    stresses_storage: false,
     final_additions: 4,
     skips_sync: false,
     conditions: Some(Conditions::IDEAL),
@@ -167,6 +174,7 @@ const SLOW_DISKS: SimulationPlan = SimulationPlan {
     initial_members: 3,
     has_faults: false,
     changes_members: false,
+    stresses_storage: false,
     final_additions: 0,
     skips_sync: false,
     conditions: Some(Conditions::SLOW_DISKS),
@@ -182,6 +190,7 @@ struct Simulation {
     tick: u64,
     random: StdRng,
     has_faults: bool,
+    stresses_storage: bool,
     conditions: Conditions,
     network: Network,
     members: BTreeMap<u64, Member>,
@@ -218,6 +227,8 @@ impl Simulation {
                 _ => "memory",
             },
             skips_sync: plan.skips_sync,
+            compacts: plan.stresses_storage,
+            failing_applies: Arc::default(),
         };
         let mut members = BTreeMap::new();
         for id in 1..=MEMBER_ID_MAX {
@@ -239,6 +250,10 @@ impl Simulation {
             clients.runtime.spawn(lease_client(shared.clone(), id, seed));
         }
         clients.runtime.spawn(administrator(shared.clone(), plan, seed));
+        if plan.stresses_storage {
+            shared.compacts.store(true, Ordering::Relaxed);
+            clients.runtime.spawn(compactions::compactor(shared.clone(), seed));
+        }
         if plan.has_faults && random.random_bool(0.5) {
             shared.changing_permissions.store(true, Ordering::Relaxed);
             clients.runtime.spawn(permissions::change_permissions(shared.clone(), seed));
@@ -254,6 +269,7 @@ impl Simulation {
             tick: 0,
             random,
             has_faults: plan.has_faults,
+            stresses_storage: plan.stresses_storage,
             conditions,
             network,
             members,
@@ -355,8 +371,9 @@ impl Simulation {
             if member.shut_down(restart) {
                 self.log_event(format!("{id} restarts to verify or repair its storage"));
                 self.handle_event(Event::Start { member: id });
+                self.disturb_repair(id);
             } else {
-                self.failures.lock().push(format!("member {id}: {error}"));
+                self.handle_exit(id, &error);
             }
         }
     }
@@ -440,6 +457,9 @@ impl Simulation {
                     if !self.corruption_targets.is_empty() && self.random.random_bool(0.3) {
                         self.damage_random_member();
                     }
+                    if self.stresses_storage && self.random.random_bool(0.25) {
+                        self.inject_read_errors();
+                    }
                     self.schedule(100, 900, Event::NextFault);
                 }
             }
@@ -465,6 +485,7 @@ impl Simulation {
             Event::HealDisk { member } => {
                 self.members[&member].set_disk_latency(0);
             }
+            Event::FreeSpace { member } => self.members[&member].disk.set_capacity(None),
             Event::ResetConnections { one, other } => {
                 self.log_event(format!("reset the connections between {one} and {other}"));
                 self.network.reset(one, other);
@@ -583,6 +604,8 @@ impl Simulation {
         for member in self.members.values_mut() {
             member.paused_until = 0;
             member.set_disk_latency(0);
+            member.disk.fail_reads(0);
+            member.environment.failing_applies.lock().clear();
             member.version.is_newer.store(true, Ordering::Relaxed);
         }
     }
@@ -707,7 +730,10 @@ impl Simulation {
             sim.events.is_empty() && sim.shared.membership.pending_starts.lock().is_empty()
         })?;
         self.heal();
-        self.wait_for_writes(PROGRESS_WRITES)?;
+        if !self.wait_for_progress_if_possible()? {
+            self.check_only_damaged_members_were_repaired()?;
+            return Ok("too many members are damaged for a quorum".to_owned());
+        }
         self.wait_until_healthy()?;
         self.step_until("the healed cluster grows", |sim| {
             sim.shared.membership.finished.load(Ordering::Relaxed)
@@ -723,6 +749,7 @@ impl Simulation {
     fn stop_and_check(&mut self) -> Result<String, String> {
         self.shared.membership.stop.store(true, Ordering::Relaxed);
         self.shared.stop.store(true, Ordering::Relaxed);
+        self.check_only_damaged_members_were_repaired()?;
         // Each client holds a reference to `shared`, so a count of 1 means that all clients have exited.
         self.step_until("the clients exit and their watches catch up", |sim| {
             Arc::strong_count(&sim.shared) == 1
@@ -830,6 +857,7 @@ impl Simulation {
         let hashes = self.invoke_all(members, |member| {
             Box::pin(async move {
                 let reader = member.keyspace.reader();
+                while reader.collect_garbage_step(compactions::DELETE_REVISIONS).unwrap() {}
                 let hash = reader.hash_kv(0).expect("the current revision can be hashed");
                 let engine_hash = reader.hash().expect("the engine is readable");
                 (hash.hash, hash.revision, engine_hash, member.keyspace.auth().revision())
@@ -901,9 +929,12 @@ impl Simulation {
     }
 
     fn check_history(&mut self, member: u64) -> Result<String, String> {
-        let mut events =
-            self.invoke_all(&[member], |member| Box::pin(async move { all_events(&member) }))?;
-        let events = events.remove(0);
+        let archived = compactions::archived_revision(&self.shared);
+        let newest = self.spawn_on(member, move |member| {
+            Box::pin(async move { compactions::events_after(&member, archived) })
+        });
+        let mut events = std::mem::take(&mut *self.shared.archived_events.lock());
+        events.extend(self.wait_for(newest)?);
         let operations = std::mem::take(&mut *self.shared.operations.lock());
         let watches = std::mem::take(&mut *self.shared.watches.lock());
         let revocations = std::mem::take(&mut *self.shared.revocations.lock());
@@ -942,31 +973,16 @@ impl Simulation {
     }
 }
 
-/// The store's complete event history.
-fn all_events(member: &Server) -> Vec<Change> {
-    let reader = member.keyspace.reader();
-    let scan = reader.events(1, i64::MAX, usize::MAX, &|_| true, false);
-    let batches = scan.expect("nothing was compacted").batches;
-    let changes = batches.into_iter().flat_map(|batch| batch.events).map(|event| {
-        let pair = event.key_value.decode().expect("a valid key-value pair");
-        Change {
-            revision: event.revision.main,
-            key: String::from_utf8(pair.key.to_vec()).expect("a client's key"),
-            value: (!event.tombstone).then(|| parse_value(&pair.value)),
-            created: event.created,
-            previous: None,
-        }
-    });
-    changes.collect()
-}
-
 /// Runs the scenario that `make simulate` picks for a seed.
 fn run_scenario(seed: u64) -> Result<String, String> {
     match seed % SCENARIOS {
         0 => transfers_during_snapshots(seed),
         5 if seed % ROCKSDB_ONE_IN == 1 => snapshot_includes_unacknowledged_write(seed),
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
-        1 | 4 | 7 => damage::damage_with_faults(seed),
+        1 => damage::damage_with_faults(seed, Victims::Minority),
+        7 => damage::damage_with_faults(seed, Victims::Any),
+        4 if seed.is_multiple_of(4) => damage::read_errors_while_a_member_lags(seed),
+        4 => damage::damage_with_faults(seed, Victims::None),
         2 if seed % 5 < 2 => {
             // With these offsets, CI's seeds cover both a deleted store and a lost log tail.
             let offset = if seed % 5 == 1 { 1 } else { 5 };
@@ -1163,6 +1179,11 @@ fn a_member_that_lost_a_write_does_not_vote_for_a_candidate_that_lacks_the_write
         let damages = [Some(Damage::ZeroedEndOfLog), Some(Damage::StoreDeleted), None];
         damage::follower_loses_committed_write(seed, damages[seed as usize % damages.len()])
     });
+}
+
+#[test]
+fn transient_read_errors_on_a_quorum_cause_no_repair() {
+    check([metastore_tests::seed()], damage::read_errors_while_a_member_lags);
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! A simulated member: the server's real components on their own runtime and clock. It can be killed or lose power.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use metastore_consensus::{Consensus, bootstrap_cluster};
 use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
-use metastore_data_directory::repair_rule::Leader;
+use metastore_data_directory::repair_rule::{Leader, State};
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, NEWER_COMMAND, StateMachine, repair, tasks};
 use metastore_options::{Config, Parsed};
 use metastore_proto::MemberId;
 use metastore_proto::peer::Vote;
-use metastore_raft_log::repair::has_segments;
+use metastore_raft_log::repair::{QUARANTINE_PREFIX, has_segments};
 use metastore_raft_log::simulation::SimulatedDisk;
 use metastore_raft_log::{LogOptions, RaftLog};
 use metastore_server::assemble;
@@ -35,6 +35,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use crate::clients::invoke;
+use crate::compactions::delete_compacted_records;
 use crate::conditions::Conditions;
 use crate::invariants::Invariants;
 use crate::leases::LeaseExpiries;
@@ -126,6 +127,9 @@ pub(crate) struct Environment {
     /// Whether Raft logs acknowledge writes without syncing them, a bug that the simulation must catch.
     pub(crate) skips_sync: bool,
     pub(crate) conditions: Conditions,
+    pub(crate) compacts: bool,
+    /// Members whose next apply fails with a transient read error.
+    pub(crate) failing_applies: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 pub(crate) struct Member {
@@ -142,6 +146,12 @@ pub(crate) struct Member {
     pub(crate) removal_notified: Arc<AtomicBool>,
     /// Whether the member has exited after its removal. It is never restarted.
     pub(crate) is_removed: bool,
+    /// Whether the simulation has ever damaged this member's files.
+    pub(crate) was_damaged: bool,
+    /// The tick until which the log's disk is full.
+    pub(crate) full_until: u64,
+    /// The tick at which the latest process started.
+    pub(crate) started_at: u64,
     /// `None` until [`Self::configure`] is called.
     identity: Option<Identity>,
     /// Why the process has ended, until the simulation has handled that.
@@ -175,6 +185,9 @@ impl Member {
             version: Arc::default(),
             removal_notified: Arc::default(),
             is_removed: false,
+            was_damaged: false,
+            full_until: 0,
+            started_at: 0,
             identity: None,
             exit: Arc::default(),
             storage: None,
@@ -291,6 +304,7 @@ impl Member {
     /// member waits for a leader to contact it.
     pub(crate) fn start(&mut self, tick: u64) {
         self.apply_last_crash();
+        self.started_at = tick;
         self.crash_pending = Arc::default();
         let executor = VirtualTimeRuntime::new(tick);
         let identity = self.identity.clone().expect("the member is configured");
@@ -394,12 +408,18 @@ impl Process {
         let (id, health) = (identity.member_id.0, storage.health.clone());
         let engines =
             assemble::open_engines(&config, &health).map_err(|error| error.to_string())?;
+        let quarantined = count_quarantined_logs(&storage);
         let find_leaders = || find_leaders(&environment, id, health.peers());
         repair::repair_before_start(&storage, &engines, config.election_timeout, find_leaders)
             .await
             .map_err(|error| error.to_string())?;
 
-        let log = storage.open().map_err(|error| error.to_string())?;
+        let log = storage.open();
+        if count_quarantined_logs(&storage) > quarantined {
+            let now = environment.lease_expiries.now.load(Ordering::Relaxed);
+            environment.invariants.log_quarantined(id, now);
+        }
+        let log = log.map_err(|error| error.to_string())?;
         let last = log.state().last;
         let should_bootstrap = assemble::should_bootstrap(&identity, &log, &health);
         if should_bootstrap {
@@ -424,7 +444,16 @@ impl Process {
             }
         };
         report_vote();
-        tokio::spawn(drive_disk(log.clone(), self.disk_delay, self.seed, report_vote));
+        let on_flush = {
+            let (log, health, invariants) = (log.clone(), health.clone(), invariants.clone());
+            move || {
+                report_vote();
+                if health.state() != State::Damaged {
+                    invariants.log_written(id, log.state().last);
+                }
+            }
+        };
+        tokio::spawn(drive_disk(log.clone(), self.disk_delay, self.seed, on_flush));
 
         let tokens = TokenProvider::from_options(&config.auth_token, config.auth_token_ttl)
             .map_err(|error| error.to_string())?;
@@ -434,6 +463,9 @@ impl Process {
                 .map_err(|error| error.to_string())?;
         let hub = state_machine.keyspace().hub.clone();
         tokio::spawn(drive_hub(hub, self.seed));
+        if environment.compacts {
+            tokio::spawn(delete_compacted_records(state_machine.keyspace().clone()));
+        }
 
         let (events, mut peer_events) = mpsc::channel(1);
         let (http, _http_receiver) = mpsc::channel(1);
@@ -447,6 +479,7 @@ impl Process {
             Arc::new(RecordingStateMachine::new(
                 id,
                 state_machine.clone(),
+                health.clone(),
                 environment.clone(),
                 self.version,
             )),
@@ -488,6 +521,13 @@ impl Process {
             }
         }
     }
+}
+
+/// How many repairs have quarantined segments of the log.
+fn count_quarantined_logs(storage: &Storage) -> usize {
+    let directory = |repair| storage.log_directory.join(format!("{QUARANTINE_PREFIX}{repair}"));
+    let has_log = |repair: &u64| has_segments(&*storage.disk, &directory(*repair)).unwrap_or(false);
+    (1..=storage.health.totals().repairs).filter(has_log).count()
 }
 
 /// Stands in for the HTTP requests with which a stopped member looks for a leader.

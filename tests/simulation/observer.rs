@@ -11,9 +11,12 @@ use bytes::Bytes;
 use metastore_consensus::state_machine::{
     AppliedState, CommittedEntry, SnapshotFiles, StateMachine, StateMachineError,
 };
+use metastore_data_directory::health::Health;
 use metastore_member::StateMachine as MemberStateMachine;
+use metastore_store::EngineError;
 use parking_lot::Mutex;
 
+use crate::damage::READ_ERROR;
 use crate::member::Environment;
 use crate::version::Version;
 
@@ -35,6 +38,7 @@ pub(crate) struct SnapshotCounts {
 pub(crate) struct RecordingStateMachine {
     member: u64,
     inner: Arc<MemberStateMachine>,
+    health: Arc<Health>,
     /// The lease IDs after the last apply, used to detect expiries.
     leases: Mutex<BTreeSet<i64>>,
     environment: Environment,
@@ -47,12 +51,14 @@ impl RecordingStateMachine {
     pub(crate) fn new(
         member: u64,
         inner: Arc<MemberStateMachine>,
+        health: Arc<Health>,
         environment: Environment,
         version: Arc<Version>,
     ) -> Self {
         let observer = Self {
             member,
             inner,
+            health,
             leases: Mutex::default(),
             environment,
             version,
@@ -126,6 +132,12 @@ impl StateMachine for RecordingStateMachine {
         mut entries: Vec<CommittedEntry>,
         memberships: Vec<Bytes>,
     ) -> Result<(), StateMachineError> {
+        if self.environment.failing_applies.lock().remove(&self.member) {
+            let error = EngineError::Corrupt(READ_ERROR.to_owned());
+            self.health.report_if_corruption(&error);
+            return Err(StateMachineError(error.to_string()));
+        }
+
         for entry in &entries {
             self.environment.invariants.entry_applied(self.member, entry);
         }
