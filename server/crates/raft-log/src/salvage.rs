@@ -17,7 +17,7 @@ use crate::record::{
 };
 use crate::segment::{HEADER_BYTES, SegmentHeader, parse_segment_name};
 use crate::synced_end::{self, SYNCED_END_NAME};
-use crate::types::{LogIdentity, LogIndex, LogPosition};
+use crate::types::{LogIdentity, LogIndex, LogPosition, next_index};
 
 /// After a read error, a file is read in blocks of this size, to lose as little as possible.
 const BLOCK_BYTES: usize = 4096;
@@ -69,11 +69,14 @@ pub struct SalvagedLog {
     pub committed: Option<LogPosition>,
     /// Describes each damaged place.
     pub damage: Vec<String>,
-    /// Whether the log certainly ends with the last write that was synced.
+    /// Whether the newest entry that was synced is certainly in `entries`, or at most `committed`.
     pub has_intact_end: bool,
-    purged: Option<LogPosition>,
-    /// The entry that the next one follows, or `None` after damage.
+    /// The last purged entry.
+    pub purged: Option<LogPosition>,
+    /// The entry that the next one follows, or `None` after damage that may have replaced it.
     last: Option<LogPosition>,
+    /// The index of the next entry, or `None` after any damage.
+    next: Option<u64>,
 }
 
 impl SalvagedLog {
@@ -92,9 +95,13 @@ impl SalvagedLog {
         let synced_end = synced_end.as_deref().and_then(synced_end::decode);
 
         let mut log = Self::default();
+        let mut is_contiguous = false;
         for (number, (sequence, path)) in segments.iter().enumerate() {
             let header = headers[number];
             log.check_header(path, header)?;
+            log.last = log.last.filter(|_| is_contiguous);
+            log.next = header.map(|header| header.first_index.unwrap_or(0));
+
             let successor = headers.get(number + 1).copied().flatten();
             let end = successor.filter(|next| next.sequence == sequence + 1);
             let end = end.map(|next| next.previous_end as usize);
@@ -113,17 +120,35 @@ impl SalvagedLog {
                 log.report(path, format!("offsets {valid_end} to {synced} are damaged"));
             }
 
-            if end != Some(valid_end) {
-                log.last = None;
-            }
+            is_contiguous = end == Some(valid_end);
             log.has_intact_end =
                 is_whole && synced_end.is_some_and(|end| end <= (*sequence, valid_end as u64));
         }
 
+        log.has_intact_end &= log.knows_last_entry();
         if synced_end.is_some_and(|(segment, _)| segment > *last_sequence) {
             log.damage.push("the newest segment is missing".to_owned());
+        } else if log.damage.is_empty() && log.lacks_entries() {
+            log.damage.push("a segment is missing".to_owned());
         }
         Ok(Some(log))
+    }
+
+    /// A valid last record is not enough: it may be a vote that follows a damaged entry, or the
+    /// start of a segment whose predecessor is gone.
+    fn knows_last_entry(&self) -> bool {
+        let readable = self.entries.last().map(|entry| entry.position);
+        let known = [readable.filter(|_| readable == self.last), self.committed];
+        let known_next = known.into_iter().filter_map(next_index).max().unwrap_or(0);
+        self.next.is_some_and(|next| next <= known_next)
+    }
+
+    /// Whether an entry is neither readable nor purged.
+    fn lacks_entries(&self) -> bool {
+        // A new log may start at 0 or 1.
+        let needed = next_index(self.purged).unwrap_or(1)..self.next.unwrap_or(0);
+        let found = self.entries.iter().filter(|entry| needed.contains(&entry.position.index.0));
+        (found.count() as u64) < needed.end.saturating_sub(needed.start)
     }
 
     fn report(&mut self, segment: &Path, damage: String) {
@@ -166,6 +191,7 @@ impl SalvagedLog {
                 }
                 self.report(path, format!("offsets {offset} to {at} are damaged"));
                 self.last = self.last.filter(|_| at - offset < REPLACEMENT_BYTES_MIN);
+                self.next = None;
             }
 
             let start = at + RECORD_HEADER_BYTES;
@@ -198,10 +224,13 @@ impl SalvagedLog {
                     payload_bytes: payload.len(),
                 });
                 self.last = Some(position);
+                self.next = next_index(self.last);
             }
             (RecordKind::Truncate, _) => {
-                self.truncate(position.map_or(0, |last_kept| last_kept.index.0 + 1));
+                let next = next_index(position).unwrap_or(0);
+                self.truncate(next);
                 self.last = position;
+                self.next = Some(next);
             }
             (RecordKind::Purge, _) => {
                 self.purged = self.purged.max(position);
@@ -212,8 +241,8 @@ impl SalvagedLog {
         }
     }
 
-    fn truncate(&mut self, next_index: u64) {
-        while self.entries.pop_if(|entry| entry.position.index.0 >= next_index).is_some() {}
+    fn truncate(&mut self, next: u64) {
+        while self.entries.pop_if(|entry| entry.position.index.0 >= next).is_some() {}
     }
 }
 
