@@ -219,7 +219,8 @@ async fn join(
 }
 
 /// Returns `None` if the peers only have stale member lists. Such a list may not show that this
-/// member has run before. It would then vote without the entries that it had acknowledged.
+/// member has run before. It would then vote without the entries that it had acknowledged. The list
+/// may also predate this member, so it cannot prove `--initial-cluster` wrong.
 async fn try_join(
     config: &Config,
     dialer: &PeerDialer,
@@ -229,11 +230,22 @@ async fn try_join(
     let peers = seeds.iter().filter(|seed| seed.name != config.name);
     for list in fetch_member_lists(dialer, peers).await? {
         let PeerMemberList { cluster_id, members, is_stale } = list;
-        let identity = identity_from_members(&config.name, initial_cluster, cluster_id, &members)?;
 
-        // Of two members, the peer is in every quorum, so it lacks no committed entry. It may also
-        // have no quorum without this member, if this member was added by etcd.
-        if !is_stale || members.len() == 2 {
+        // If the cluster is just the peer and this member, the peer is in every quorum, so it lacks
+        // no committed entry. It may also have no quorum, if this member was added by etcd.
+        let is_local =
+            |member| configured_name(member, initial_cluster).is_ok_and(|name| name == config.name);
+        let is_current = !is_stale || members.len() == 2 && members.iter().any(is_local);
+
+        let local = match find_local_member(&config.name, initial_cluster, &members) {
+            Err(error) if !is_current => {
+                tracing::warn!(%error, "ignoring a member list that may be out of date");
+                continue;
+            }
+            local => local?,
+        };
+        let identity = identity_from_members(local, cluster_id, &members)?;
+        if is_current {
             check_versions(dialer, identity.member_id, &members).await?;
             return Ok(Some(identity));
         }
@@ -243,12 +255,11 @@ async fn try_join(
 
 /// Finds this member in the cluster's list, by the peer URLs that `--initial-cluster` gives for its name. As in etcd,
 /// every other member must be listed there too.
-fn identity_from_members(
+fn find_local_member<'a>(
     name: &str,
     initial_cluster: &InitialCluster,
-    cluster_id: u64,
-    members: &[HttpMember],
-) -> Result<Identity, BootstrapError> {
+    members: &'a [HttpMember],
+) -> Result<&'a HttpMember, BootstrapError> {
     if members.len() != initial_cluster.members.len() {
         return Err(BootstrapError::Configuration(format!(
             "error validating peerURLs: member count is unequal (the cluster has {}, \
@@ -263,12 +274,20 @@ fn identity_from_members(
             local = Some(member);
         }
     }
-    let local = local.ok_or_else(|| {
+    local.ok_or_else(|| {
         BootstrapError::Configuration(format!(
             "error validating peerURLs: no member of the cluster has the peer URLs of {name:?}; add \
              this member with MemberAdd first"
         ))
-    })?;
+    })
+}
+
+/// Fails if the list shows that `local` has run before.
+fn identity_from_members(
+    local: &HttpMember,
+    cluster_id: u64,
+    members: &[HttpMember],
+) -> Result<Identity, BootstrapError> {
     if !local.name.is_empty() || !local.client_urls.is_empty() {
         return Err(BootstrapError::Configuration(format!(
             "member {:x} has already been bootstrapped: its data directory is gone; remove the \

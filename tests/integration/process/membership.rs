@@ -567,6 +567,33 @@ async fn a_wiped_voter_cannot_rejoin_through_a_lagging_peer() {
     .await;
 }
 
+/// The only running peer has been down since before the voter was added.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_current_member_list_can_contradict_the_initial_cluster() {
+    with_test_timeout(async {
+        let flags = ["--strict-reconfig-check=false"];
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 3, &flags).await;
+        cluster.members[2].terminate().await;
+        let builder = add_unstarted_voter(&cluster.members[0], &cluster.members).await;
+
+        let too_few = [cluster.members[0].builder(), &builder];
+        let too_few = too_few.map(MemberBuilder::initial_cluster_entry).to_vec();
+        let (status, log) = builder.clone().joining(too_few).run_until_exit().await;
+        assert!(!status.success() && log.contains("member count is unequal"), "{log}");
+
+        cluster.members[0].kill();
+        cluster.members[1].kill();
+        cluster.members[2].respawn();
+        wait_for_log(&cluster.members[2], 1, &["serving the web UI"]).await;
+        let mut added = builder.spawn();
+        wait_for_log(&added, 1, &["waiting to join the cluster"]).await;
+
+        cluster.restart_all().await;
+        added.ready().await;
+    })
+    .await;
+}
+
 /// etcd counts a new voter at once, so the imported member has no quorum until the voter joins.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs external tools"]
@@ -579,6 +606,12 @@ async fn a_second_voter_that_etcd_added_can_join() {
 
         let first = etcd.builder().clone().binary(Binary::MetaStore).spawn();
         wait_for_log(&first, 1, &["serving the web UI"]).await;
+        let unknown = MemberBuilder::new(Binary::MetaStore).name("unknown");
+        let too_many = [first.builder(), &builder, &unknown];
+        let too_many = too_many.map(MemberBuilder::initial_cluster_entry).to_vec();
+        let (status, log) = builder.clone().joining(too_many).run_until_exit().await;
+        assert!(!status.success() && log.contains("member count is unequal"), "{log}");
+
         let second = builder.start().await;
         assert!(second.client().get("key").await.unwrap().0.is_some());
     })
