@@ -45,7 +45,7 @@ pub(super) fn run(
         let end = starts.map(|start| own_history.end_from(start)).max().flatten();
         directory.report.iter().for_each(print_line);
         print_line(format!("  its own files reach {}\n", describe(end)));
-        ends.push((directory, end, end == own_history.newest));
+        ends.push((directory, end));
     }
 
     let (recovered, failures) = progress::spin("Recovering", || recover(&directories, &history));
@@ -76,7 +76,8 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
         copies.map(|copy| (history.end_from(position(copy)), copy)).collect();
     candidates.retain(|(end, _)| end.is_some());
     candidates.sort_by_key(|(end, copy)| {
-        let doubts = copy.map_or((false, false), |copy| (copy.is_suspect, copy.is_damaged));
+        let doubts =
+            copy.map_or((false, false), |copy| (copy.suspicion.is_some(), copy.is_damaged));
         (Reverse(*end), doubts, Reverse(position(*copy)))
     });
 
@@ -104,22 +105,31 @@ fn recover(directories: &[Directory], history: &History<'_>) -> (Option<Recovere
 
 /// Names the directory with the newest data, and the survivor by the rule in
 /// `docs/reference/maintenance.md`. Each directory comes with the position that its own files
-/// reach, and whether that is all that it knows of.
-fn print_choice(ends: &[(&Directory, Option<LogPosition>, bool)], recovered: &Recovered) {
-    let mut ranked = ends.to_vec();
-    ranked.sort_by_key(|(directory, end, _)| (Reverse(*end), !directory.is_intact));
-    if let Some((newest, ..)) = ranked.first() {
+/// reach.
+fn print_choice(ends: &[(&Directory, Option<LogPosition>)], recovered: &Recovered) {
+    let newest =
+        ends.iter().min_by_key(|(directory, end)| (Reverse(*end), Reverse(directory.intact_end)));
+    if let Some((newest, _)) = newest {
         print_line(format!("Newest data: {}", newest.path.display()));
     }
 
     let voters = recovered.voter_sets.last();
-    let survivor = ranked.iter().find(|(directory, _, has_no_gap)| {
-        let is_voter = voters.is_some_and(|voters| voters.contains(&directory.member_id.0));
-        is_voter && directory.is_intact && *has_no_gap
-    });
-    let survivor =
-        survivor.map_or("none".into(), |(directory, ..)| directory.path.to_string_lossy());
-    print_line(format!("Survivor (the intact voter with the highest Raft index): {survivor}"));
+    let survivor = (ends.iter().map(|(directory, _)| directory))
+        .filter(|directory| voters.is_some_and(|voters| voters.contains(&directory.member_id.0)))
+        .filter(|directory| directory.intact_end.is_some())
+        .min_by_key(|directory| Reverse(directory.intact_end));
+    let name = survivor.map_or("none".into(), |directory| directory.path.to_string_lossy());
+    print_line(format!("Survivor (the intact voter with the highest Raft index): {name}"));
+
+    if let Some(survivor) = survivor.filter(|survivor| survivor.intact_end < recovered.end) {
+        // If its log ends with a deposed leader's entries, it lacks more than the indexes show.
+        let lacking = entry_count(recovered.end).saturating_sub(entry_count(survivor.intact_end));
+        print_line(format!(
+            "WARNING: the survivor lacks at least {} of the recovered log entries, so \
+             --force-new-cluster may lose acknowledged writes; restore the snapshot instead",
+            lacking.max(1)
+        ));
+    }
 }
 
 fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Recovered) {
@@ -147,9 +157,7 @@ fn print_result(directories: &[Directory], history: &History<'_>, recovered: &Re
     }
 
     let mut uncertain = Vec::from_iter(unexamined_quorum(directories, recovered));
-    if recovered.is_suspect {
-        uncertain.push(format!("{source} may have failed a hash comparison, and hold wrong data"));
-    }
+    uncertain.extend(recovered.suspicion.map(|suspicion| format!("{source} {suspicion}")));
 
     lost.iter().for_each(|text| print_line(format!("Lost: {text}")));
     uncertain.iter().for_each(|text| print_line(format!("Uncertain: {text}")));

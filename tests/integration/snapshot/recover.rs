@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use metastore_data_directory::layout;
-use metastore_raft_log::RealDisk;
+use metastore_data_directory::{copies, layout};
 use metastore_raft_log::repair::quarantine;
+use metastore_raft_log::salvage::SalvagedLog;
+use metastore_raft_log::{LogEntry, LogIndex, LogOptions, RaftLog, RealDisk};
+use metastore_store::Engine;
+use metastore_store::engine::{RowParts, WriteBatch};
+use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -23,6 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const COMPLETE: &str = "Result: complete";
 const POSSIBLY_INCOMPLETE: &str = "Result: POSSIBLY INCOMPLETE";
 const INCOMPLETE: &str = "Result: INCOMPLETE";
+const SURVIVOR_IS_BEHIND: &str = "restore the snapshot instead";
 
 /// Everything under `directory`, including directories.
 fn tree(directory: &Path) -> Vec<PathBuf> {
@@ -51,6 +57,12 @@ impl Run {
         for text in texts {
             assert!(printed.contains(text), "no {text:?} in:\n{printed}");
         }
+    }
+
+    #[track_caller]
+    fn assert_survivor_has_everything(&self, survivor: &Member) {
+        self.assert_says(&[&format!("index): {}\n", survivor.data_dir().display())]);
+        assert!(!self.output.stdout.contains(SURVIVOR_IS_BEHIND), "{}", self.output.stdout);
     }
 
     #[track_caller]
@@ -180,6 +192,7 @@ async fn an_intact_directory_is_recovered_completely() {
             let run = recover_with_wal(&[member.data_dir()], &[&wal]);
             let restored = run.restore(COMPLETE).await;
             assert_eq!(StoreSummary::fetch(&restored.client()).await, expected, "{engine}");
+            run.assert_survivor_has_everything(&member);
 
             let without_log = recover(&[member.data_dir()]);
             without_log.assert_says(&["--wal-dir"]);
@@ -219,6 +232,29 @@ async fn a_damaged_log_is_used_up_to_the_first_entry_that_is_needed_and_missing(
 
         fs::remove_dir_all(&log).unwrap();
         assert_has_keys(&recover(&data).restore(POSSIBLY_INCOMPLETE).await, 1).await;
+    })
+    .await;
+}
+
+/// A follower acknowledges an entry before it learns that the entry is committed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_vote_does_not_hide_the_loss_of_the_last_entry() {
+    with_test_timeout(async {
+        let member = member_with_unflushed_writes().await;
+        let directory = log_directory(&member);
+        let identity = SalvagedLog::read(&directory).unwrap().unwrap().identity.unwrap();
+        let log =
+            RaftLog::open_inline(Arc::new(RealDisk), &directory, identity, LogOptions::default());
+        let log = log.unwrap();
+        let last = log.state().last.unwrap();
+        let (index, payload) = (LogIndex(last.index.0 + 1), large(4).into());
+        log.append(vec![LogEntry { index, term: last.term, payload }], Box::new(Result::unwrap));
+        log.save_vote(log.state().vote.unwrap(), Box::new(Result::unwrap));
+        drop(log);
+
+        corrupt(&directory, &large(4));
+        let run = recover(&[member.data_dir()]);
+        run.assert_says(&["the newest entries may be missing", POSSIBLY_INCOMPLETE]);
     })
     .await;
 }
@@ -332,6 +368,73 @@ async fn a_damaged_key_index_loses_nothing() {
     .await;
 }
 
+/// As after a bit flip in memory, the record is wrong, but its checksum is valid.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_inconsistent_store_is_the_last_resort() {
+    with_test_timeout(async {
+        let mut member = Member::start(Binary::MetaStore).await;
+        member.client().put("large", large(0)).await.unwrap();
+        member.client().put("balance", "1000").await.unwrap();
+        flush(&member).await;
+        member.kill();
+
+        let store = member_directory(&member).join("store/0");
+        let engine = RocksDbEngine::open(&store, &RocksDbOptions::default()).unwrap();
+        let revision = engine.get_latest(b"balance", RowParts::All).unwrap().unwrap().revision;
+        let (_, mut record) = engine.get_revision(revision).unwrap().unwrap();
+        let mut bytes = record.key_value.0.to_vec();
+        *bytes.last_mut().unwrap() ^= 1;
+        record.key_value.0 = bytes.into();
+        let put_revisions = vec![(revision, false, record)];
+        engine.write(WriteBatch { put_revisions, ..Default::default() }).unwrap();
+        engine.flush().unwrap();
+        drop(engine);
+
+        let run = recover(&[member.data_dir()]);
+        run.assert_says(&["does not match its record", "index): none"]);
+        assert_eq!(get(&run.restore(COMPLETE).await.client(), "balance").await.unwrap(), b"1000");
+
+        corrupt(&log_directory(&member), &large(0));
+        fs::remove_dir_all(member_directory(&member).join("snapshot")).unwrap();
+        recover(&[member.data_dir()]).assert_says(&["may hold wrong data", POSSIBLY_INCOMPLETE]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_survivor_needs_only_its_live_store_and_its_log() {
+    with_test_timeout(async {
+        let mut member = start_with_flags(Binary::MetaStore, &["--snapshot-count=2"]).await;
+        let directory = member_directory(&member);
+        for (seed, key) in (0..).zip(["flushed", "a", "b", "c"]) {
+            member.client().put(key, large(seed)).await.unwrap();
+        }
+        eventually("a snapshot is built", TIMEOUT, || async {
+            let snapshots = copies::list(&directory).unwrap();
+            ensure(snapshots.iter().any(|path| path.join("COMPLETE").exists()), "none")
+        })
+        .await;
+        member.kill();
+
+        // A generation that was never switched to, and a damaged snapshot.
+        fs::create_dir(directory.join("store/1")).unwrap();
+        let mut tables = tree(&directory.join("snapshot"));
+        tables.retain(|path| path.extension().is_some_and(|kind| kind == "sst"));
+        assert!(!tables.is_empty(), "there is no snapshot");
+        tables.iter().for_each(|path| fs::remove_file(path).unwrap());
+        recover(&[member.data_dir()]).assert_survivor_has_everything(&member);
+
+        member.add_flag("--force-new-cluster");
+        member.restart().await;
+        assert_has_keys(&member, 4).await;
+        member.kill();
+
+        fs::rename(directory.join("store/0"), directory.join("store/1")).unwrap();
+        recover(&[member.data_dir()]).assert_says(&["index): none"]);
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quarantined_files_are_used() {
     with_test_timeout(async {
@@ -381,17 +484,15 @@ async fn the_directories_of_a_cluster_complete_each_other() {
 
         let newest = to_str(follower.data_dir());
         let run = recover(&[lagging.data_dir(), follower.data_dir()]);
-        run.assert_says(&[
-            COMPLETE,
-            &format!("Newest data: {newest}"),
-            &format!("index): {newest}"),
-        ]);
+        run.assert_says(&[COMPLETE, &format!("Newest data: {newest}")]);
+        run.assert_survivor_has_everything(follower);
 
         // Each log lacks another entry.
         corrupt(&log_directory(leader), &large(1));
         corrupt(&log_directory(follower), &large(2));
         let run = recover(&[leader.data_dir(), follower.data_dir(), lagging.data_dir()]);
-        run.assert_says(&[&format!("index): {}", lagging.data_dir().display())]);
+        let survivor = format!("index): {}", lagging.data_dir().display());
+        run.assert_says(&[&survivor, "the survivor lacks at least", SURVIVOR_IS_BEHIND]);
         assert_has_keys(&run.restore(COMPLETE).await, 4).await;
     })
     .await;

@@ -8,7 +8,8 @@ use metastore_raft_log::repair::QUARANTINE_PREFIX;
 use metastore_store::{EngineError, MemoryEngine, SharedEngine};
 use metastore_store_rocksdb::{RocksDbEngine, RocksDbOptions};
 
-use crate::engines::EngineKind;
+use crate::engines::{CurrentGeneration, EngineKind};
+use crate::metadata_file;
 
 /// Lists the store's generations and the snapshots in `root`, which is `<data-dir>/member` or one
 /// of its [`quarantines`].
@@ -16,10 +17,44 @@ use crate::engines::EngineKind;
 /// # Errors
 /// An I/O error if a directory exists but cannot be listed.
 pub fn list(root: &Path) -> io::Result<Vec<PathBuf>> {
-    let is_number = |name: &str| name.parse::<u64>().is_ok();
-    let mut copies = subdirectories(&root.join("store"), is_number)?;
-    copies.extend(subdirectories(&root.join("snapshot"), is_number)?);
-    Ok(copies)
+    Ok([numbered(&root.join("store"))?, numbered(&root.join("snapshot"))?].concat())
+}
+
+/// The copy that a member starts from.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Live {
+    /// The current generation, or the newest snapshot if there is no generation.
+    Copy(PathBuf),
+    /// There is no copy, so the member starts with an empty store.
+    Empty,
+    /// `store/CURRENT` is damaged.
+    Unknown,
+}
+
+/// Finds the copy that the member in `root` starts from. Writes nothing.
+///
+/// # Errors
+/// An I/O error if a directory exists but cannot be listed.
+pub fn live(root: &Path) -> io::Result<Live> {
+    let store = root.join("store");
+    if numbered(&store)?.is_empty() {
+        return Ok(numbered(&root.join("snapshot"))?.pop().map_or(Live::Empty, Live::Copy));
+    }
+
+    let current = store.join("CURRENT");
+    Ok(match metadata_file::peek(&current) {
+        Some(CurrentGeneration { generation }) => Live::Copy(store.join(generation.to_string())),
+        None if metadata_file::exists(&current) => Live::Unknown,
+        None => Live::Copy(store.join("0")),
+    })
+}
+
+/// Lists the subdirectories whose name is a number, in ascending order.
+fn numbered(parent: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = subdirectories(parent, |name| name.parse::<u64>().is_ok())?;
+    // The sort is stable, and the names are already sorted as text.
+    paths.sort_by_key(|path| path.as_os_str().len());
+    Ok(paths)
 }
 
 /// Lists the quarantine directories in a member directory or a log directory.
@@ -66,5 +101,16 @@ pub fn open(copy: &Path) -> Result<SharedEngine, EngineError> {
     Ok(match engine_kind(copy) {
         EngineKind::Memory => Arc::new(MemoryEngine::open_checkpoint(copy)?),
         EngineKind::RocksDb => Arc::new(RocksDbEngine::open(copy, &RocksDbOptions::default())?),
+    })
+}
+
+/// Opens a copy without writing to its directory.
+///
+/// # Errors
+/// An [`EngineError`] if the copy is too damaged to open.
+pub fn open_read_only(copy: &Path) -> Result<SharedEngine, EngineError> {
+    Ok(match engine_kind(copy) {
+        EngineKind::Memory => Arc::new(MemoryEngine::open_checkpoint(copy)?),
+        EngineKind::RocksDb => Arc::new(RocksDbEngine::open_read_only(copy)?),
     })
 }

@@ -45,6 +45,24 @@ pub enum EngineKind {
     Memory,
 }
 
+impl EngineKind {
+    /// Verifies every checksum of the store or snapshot in `directory`. Returns its applied state.
+    ///
+    /// # Errors
+    /// As for [`EngineDirectory::verify`].
+    pub fn verify_checksums(
+        self,
+        directory: &Path,
+        throttle: &mut dyn FnMut(usize),
+    ) -> Result<AppliedState, EngineError> {
+        let verify = match self {
+            Self::RocksDb => metastore_store_rocksdb::verify_checkpoint,
+            Self::Memory => MemoryEngine::verify_checkpoint,
+        };
+        decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)
+    }
+}
+
 /// The engine's part of a data directory.
 ///
 /// # Examples
@@ -66,8 +84,8 @@ pub struct EngineDirectory {
 
 /// Contents of `store/CURRENT`.
 #[derive(Serialize, Deserialize)]
-struct CurrentGeneration {
-    generation: u64,
+pub(crate) struct CurrentGeneration {
+    pub generation: u64,
 }
 
 fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
@@ -193,11 +211,7 @@ impl EngineDirectory {
         directory: &Path,
         throttle: &mut dyn FnMut(usize),
     ) -> Result<AppliedState, EngineError> {
-        let verify = match self.kind {
-            EngineKind::RocksDb => metastore_store_rocksdb::verify_checkpoint,
-            EngineKind::Memory => MemoryEngine::verify_checkpoint,
-        };
-        let applied = decode_row(verify(directory, Table::Meta, APPLIED_KEY, throttle)?)?;
+        let applied = self.kind.verify_checksums(directory, throttle)?;
 
         let engine: SharedEngine = match self.kind {
             EngineKind::RocksDb => Arc::new(RocksDbEngine::open_read_only(directory)?),

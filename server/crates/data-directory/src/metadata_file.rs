@@ -44,6 +44,11 @@ pub(crate) fn exists(path: &Path) -> bool {
     path.exists() || copy_path(path).exists()
 }
 
+/// Reads the file or its copy without repairing either. Returns `None` if neither is intact.
+pub(crate) fn peek<T: DeserializeOwned>(path: &Path) -> Option<T> {
+    [path, &copy_path(path)].into_iter().find_map(|file| decode(&fs::read(file).ok()?).ok())
+}
+
 /// Reads the file, falling back to its copy, and repairs whichever is damaged. Returns `None` if neither exists.
 ///
 /// Must not run concurrently with a write.

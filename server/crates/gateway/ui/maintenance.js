@@ -84,6 +84,10 @@ export async function show({ main, parameters, signal, reportError, status, isRe
             command("metastorectl endpoint status -w table"),
           ],
           ["Stop all other members, and make sure that they cannot start again."],
+          [
+            "A damaged member may have newer writes. If its files still exist, stop all members, and check with",
+            command("metastoreutl recover DIR..."),
+          ],
           ["Restart the chosen voter with", command("--force-new-cluster")],
           ["Remove that flag, or the next restart removes all other members again."],
           ["Add new members, with empty data directories."],

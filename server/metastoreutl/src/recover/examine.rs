@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 
 use metastore_consensus::{Recovery, StorageHealth};
 use metastore_data_directory::applied_position::{APPLIED_KEY, decode_row};
-use metastore_data_directory::engines::EngineDirectory;
+use metastore_data_directory::copies::{self, Live};
 use metastore_data_directory::health::{CorruptionKind, Health};
-use metastore_data_directory::{copies, identity, layout};
+use metastore_data_directory::{identity, layout};
 use metastore_proto::MemberId;
 use metastore_raft_log::salvage::SalvagedLog;
 use metastore_raft_log::{LogIdentity, LogPosition};
@@ -29,8 +29,9 @@ pub(super) struct Directory {
     pub acknowledged: Option<LogPosition>,
     /// Whether the member has acknowledged nothing beyond its log and `acknowledged`.
     pub has_intact_end: bool,
-    /// Whether the files that the member would start from are undamaged.
-    pub is_intact: bool,
+    /// The last entry that `--force-new-cluster` would keep. `None` if the member has recorded a
+    /// problem, or if its live store or its log is damaged.
+    pub intact_end: Option<LogPosition>,
     /// The lines to print.
     pub report: Vec<String>,
 }
@@ -40,10 +41,10 @@ pub(super) struct StoreCopy {
     pub path: PathBuf,
     /// The last applied entry.
     pub position: Option<LogPosition>,
-    /// Whether a checksum fails.
+    /// Whether a checksum fails, or the tables contradict each other.
     pub is_damaged: bool,
-    /// Whether the data may be wrong in spite of valid checksums.
-    pub is_suspect: bool,
+    /// Why the data may be wrong in spite of valid checksums.
+    pub suspicion: Option<&'static str>,
 }
 
 /// A writable store in `$TMPDIR`.
@@ -211,7 +212,7 @@ impl Directory {
             copies: Vec::new(),
             acknowledged: None,
             has_intact_end: logs.live().is_some_and(|log| log.has_intact_end),
-            is_intact: logs.live().is_some_and(|log| log.has_intact_end && log.damage.is_empty()),
+            intact_end: None,
             logs,
             report: vec![format!(
                 "{}: member {member_id:x} of cluster {cluster_id:x}",
@@ -222,7 +223,26 @@ impl Directory {
         directory.examine_health(health.as_ref());
         directory.examine_copies(&member_directory, health.as_ref())?;
         directory.logs.describe(&mut directory.report);
+        if health.is_some_and(|health| health.problem().is_none()) {
+            directory.intact_end = directory.end_from(&copies::live(&member_directory)?);
+        }
         Ok(directory)
+    }
+
+    /// The last entry of the live store and the live log, if both are intact and leave no gap.
+    /// The member discards or rebuilds its other copies, so they do not count.
+    fn end_from(&self, live: &Live) -> Option<LogPosition> {
+        let log = self.logs.live().filter(|log| log.has_intact_end && log.damage.is_empty())?;
+        let applied = match live {
+            Live::Copy(path) => {
+                self.copies.iter().find(|copy| copy.path == *path && !copy.is_damaged)?.position
+            }
+            Live::Empty => None,
+            Live::Unknown => return None,
+        };
+
+        let end = applied.max(log.entries.last().map(|entry| entry.position));
+        end.filter(|_| applied >= log.purged && end >= log.committed)
     }
 
     pub fn usable_copies(&self) -> impl Iterator<Item = &StoreCopy> {
@@ -233,7 +253,6 @@ impl Directory {
     fn examine_health(&mut self, health: Option<&Health>) {
         let problem = health.map_or(Some("health.json is damaged".to_owned()), Health::problem);
         if let Some(problem) = problem {
-            self.is_intact = false;
             self.report.push(format!("  recorded problem: {problem}"));
         }
 
@@ -248,25 +267,32 @@ impl Directory {
         let corruption = health.and_then(Health::corruption).map(|corruption| corruption.kind);
         let has_diverged = health.is_none() || corruption == Some(CorruptionKind::Hash);
         for path in copies::list(root)? {
-            self.is_intact &= self.examine_copy(path, has_diverged)?;
+            self.examine_copy(path, has_diverged);
         }
 
         // Only an unfinished repair still shows why the files were quarantined.
         let repair = health.and_then(Health::kind_under_repair);
         for quarantine in copies::quarantines(root)? {
             for path in copies::list(&quarantine)? {
-                self.examine_copy(path, repair != Some(CorruptionKind::Store))?;
+                self.examine_copy(path, repair != Some(CorruptionKind::Store));
             }
         }
         Ok(())
     }
 
-    /// Returns whether the copy is intact.
-    fn examine_copy(&mut self, path: PathBuf, is_suspect: bool) -> Result<bool, Failure> {
-        let scratch = TempDir::new()?;
-        let engines = EngineDirectory::new(copies::engine_kind(&path), scratch.path())?;
-        let verified = engines.verify(&path, &mut |_| {});
-        let damage = verified.as_ref().err().map(|error| explain(error, &path, None));
+    fn examine_copy(&mut self, path: PathBuf, may_have_diverged: bool) {
+        let verified = copies::engine_kind(&path).verify_checksums(&path, &mut |_| {});
+        let unreadable = verified.as_ref().err().map(|error| explain(error, &path, None));
+        // Either of two rows that disagree may be the wrong one, so a rebuild does not settle it.
+        let inconsistency = verified.is_ok().then(|| find_inconsistency(&path)).flatten();
+        let suspicion = match inconsistency {
+            Some(_) => Some("is inconsistent, and may hold wrong data"),
+            None if may_have_diverged => {
+                Some("may have failed a hash comparison, and hold wrong data")
+            }
+            None => None,
+        };
+        let damage = unreadable.or(inconsistency);
 
         let applied = verified.or_else(|_| {
             let store = TemporaryStore::open(Some(&path))?;
@@ -282,10 +308,15 @@ impl Directory {
             path,
             position,
             is_damaged,
-            is_suspect,
+            suspicion,
         }));
-        Ok(!is_damaged)
     }
+}
+
+/// Compares the derived tables of a copy with its records.
+fn find_inconsistency(copy: &Path) -> Option<String> {
+    let verify = || metastore_store::verify(&*copies::open_read_only(copy)?, &mut |_| {});
+    verify().err().map(|error| explain(&error, copy, None))
 }
 
 /// Copies the metadata files, because reading one may rewrite it from its second copy.

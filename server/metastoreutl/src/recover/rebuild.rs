@@ -2,7 +2,7 @@
 //!
 //! All indexes are derived from the history again, so their damage costs nothing. If the history
 //! has gaps, only the current value of each key is kept. A key is never set back to an older value
-//! without a warning.
+//! without a warning. A record that is wrong in spite of its checksum is copied like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, RangeInclusive};

@@ -33,8 +33,8 @@ pub(super) struct Recovered {
     pub store: TemporaryStore,
     /// What the entries were applied to.
     pub source: String,
-    /// See [`StoreCopy::is_suspect`].
-    pub is_suspect: bool,
+    /// See [`StoreCopy::suspicion`].
+    pub suspicion: Option<&'static str>,
     pub end: Option<LogPosition>,
     pub revision: i64,
     /// The number of applied entries.
@@ -79,7 +79,7 @@ pub(super) fn run(copy: Option<&StoreCopy>, history: &History<'_>) -> Result<Rec
     let committed = history.committed;
     Ok(Recovered {
         source: source_name(copy),
-        is_suspect: copy.is_some_and(|copy| copy.is_suspect),
+        suspicion: copy.and_then(|copy| copy.suspicion),
         end: machine.applied().position,
         revision: machine.keyspace().reader().revision(),
         replayed: entries.len(),
