@@ -4,10 +4,7 @@ use std::ffi::{c_int, c_long};
 use std::io;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
-use std::thread;
-use std::time::Duration;
 
-use metastore_data_directory::ownership::Owner;
 use metastore_options::{Config, Parsed};
 use metastore_proxy::{grpc, tcp};
 use metastore_server::memory_budget::MemoryBudget;
@@ -25,9 +22,6 @@ static ALLOCATOR: metastore_telemetry::heap_profile::SamplingAllocator<mimalloc:
 #[cfg(not(feature = "profiles"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// How often a member that runs as root gives its new files to the owner of the data directory.
-const OWNERSHIP_INTERVAL: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     // Huge pages inflate the memory use of a small store, and zeroing one stalls a put for 4 to 6 ms on a virtual
@@ -78,7 +72,7 @@ fn main() -> ExitCode {
     // The umask can only be read by setting it. The member changes it, but a restart must inherit the original.
     let inherited_umask = umask(Mode::empty());
     umask(inherited_umask);
-    match run_preserving_ownership(config) {
+    match start::run(config) {
         Ok(()) => exit(0),
         Err(RunError::Restart) => {
             tracing::warn!("{}", RunError::Restart);
@@ -93,28 +87,6 @@ fn main() -> ExitCode {
             exit(1)
         }
     }
-}
-
-/// Runs the member. As root, gives new files to the owner of the data directory, also while the
-/// member runs, because it may be killed.
-fn run_preserving_ownership(config: Config) -> Result<(), RunError> {
-    let (directory, wal_directory) = (config.member_dir(), config.wal_dir.clone());
-    let Some(owner) = Owner::other_than_root(&directory) else {
-        return start::run(config);
-    };
-
-    let restore = move || owner.restore(&directory, wal_directory.as_deref());
-    let restore_at_exit = restore.clone();
-    thread::Builder::new().name("ownership".into()).spawn(move || {
-        loop {
-            thread::sleep(OWNERSHIP_INTERVAL);
-            restore();
-        }
-    })?;
-
-    let outcome = start::run(config);
-    restore_at_exit();
-    outcome
 }
 
 /// Re-executes the same command line. The process id stays the same, so this needs no supervisor and does not count

@@ -89,6 +89,7 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         .transpose()
         .map_err(|error| RunError::Fatal(format!("--root-password-file {error}")))?;
     let directory = prepare_data_directory(&config)?;
+    warn_if_root_is_not_the_owner(&config);
     layout::check_format(&directory, config.wal_dir.as_deref())?;
     marker::check_single_store(&directory, config.wal_dir.as_deref())?;
     let sockets = BoundSockets::open(&mut config)?;
@@ -229,6 +230,27 @@ fn prepare_data_directory(config: &Config) -> std::io::Result<PathBuf> {
         )
     })?;
     Ok(directory)
+}
+
+/// RocksDB replaces files whenever it opens a store, so one run as root locks the owner out. The
+/// member does not change owners itself: the owner could redirect it to any file with a link.
+fn warn_if_root_is_not_the_owner(config: &Config) {
+    use std::os::unix::fs::MetadataExt;
+    let directory = config.member_dir();
+    let mut directories = [&directory, &config.data_dir].into_iter().flat_map(std::fs::metadata);
+    if rustix::process::geteuid().is_root()
+        && let Some(owned) = directories.find(|directory| directory.uid() != 0)
+    {
+        let paths = [&directory].into_iter().chain(&config.wal_dir);
+        let paths: Vec<_> = paths.map(|path| format!("'{}'", path.display())).collect();
+        tracing::warn!(
+            "running as root in another user's data directory: new files will belong to root. \
+             Before that user starts the member again, run: chown -R {}:{} {}",
+            owned.uid(),
+            owned.gid(),
+            paths.join(" ")
+        );
+    }
 }
 
 /// Writes marker files, so that etcd refuses to start on this directory and MetaStore can detect a copy of it.

@@ -252,21 +252,22 @@ async fn read_only_commands_write_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_run_as_root_leaves_the_files_with_their_owner() {
+async fn a_run_as_root_warns_and_gives_no_file_away() {
     with_test_timeout(async {
         if !rustix::process::geteuid().is_root() {
             return metastore_tests::skip("changing the owner of files needs root");
         }
         let mut member = Member::start(Binary::MetaStore).await;
         member.terminate().await;
-        shell(&member, "mkdir outside && touch outside/file && ln -s ../outside member/link");
-        shell(&member, "chown -R 65534:65534 member");
+        assert!(!member.log().contains("running as root"));
+        shell(&member, "chown -R 65534:65534 member && touch secret && ln secret member/link");
 
         member.restart().await;
         put_keys(&member, 0..5).await;
         member.terminate().await;
-        shell(&member, "! find member ! -user 65534 -o ! -group 65534 | grep .");
-        shell(&member, "! find outside ! -user 0 | grep .");
+        let command = format!("chown -R 65534:65534 '{}/member'", member.data_dir().display());
+        assert_eq!(member.log().matches(&command).count(), 1, "{}", member.log());
+        shell(&member, "find secret -user 0 | grep .");
     })
     .await;
 }

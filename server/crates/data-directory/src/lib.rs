@@ -25,6 +25,5 @@ pub mod layout;
 pub mod marker;
 pub mod members;
 mod metadata_file;
-pub mod ownership;
 pub mod repair;
 pub mod repair_rule;
