@@ -173,6 +173,8 @@ async fn running_members_survive_the_loss_of_all_their_logs() {
         put_keys(&cluster.members[0], 20..40).await;
         for member in &cluster.members {
             wait_until_first_segment_is_replaced(member).await;
+            let output = metastoreutl("verify", member.data_dir());
+            assert!(String::from_utf8_lossy(&output.stderr).contains("is locked"), "{output:?}");
         }
         put_keys(&cluster.members[0], 40..60).await;
 

@@ -20,7 +20,7 @@ use crate::error::LogError;
 use crate::index::{IndexPoint, PointSpacing};
 use crate::record::{RecordFraming, RecordKind, entry_record_bytes, record_bytes};
 use crate::recovery::{Recovered, active_segment};
-use crate::segment::{FIRST_WRITE_BYTES, HEADER_BYTES, Segment, SegmentHeader};
+use crate::segment::{FIRST_WRITE_BYTES, HEADER_BYTES, LOCK_NAME, Segment, SegmentHeader};
 use crate::shared::{Failure, Operation, Request, Shared};
 use crate::synced_end::SyncedEnd;
 use crate::types::{Completion, LogEntry, LogPosition, next_index};
@@ -48,7 +48,7 @@ pub(crate) struct Writer {
     shared: Arc<Shared>,
     directory: LogDirectory,
     /// Released when the writer is dropped.
-    _lock: Box<dyn DiskLock>,
+    lock: Box<dyn DiskLock>,
     synced_end: SyncedEnd,
     background_threads: bool,
 
@@ -157,7 +157,7 @@ impl Writer {
         Self {
             shared,
             directory,
-            _lock: lock,
+            lock,
             synced_end,
             background_threads,
             segment: active_segment(&recovered.segments),
@@ -326,12 +326,25 @@ impl Writer {
         if self.segment.sequence <= sequence {
             self.flush()?;
             self.directory.recreate()?;
+            self.renew_lock()?;
             self.start_segment(0)?;
             // The `end` file may be gone too.
             let end = (self.segment.sequence, self.offset);
             self.synced_end = SyncedEnd::open(&self.directory, end)?;
         }
         self.must_retire = true;
+        Ok(())
+    }
+
+    /// Locks the directory again if the `lock` file was deleted too.
+    fn renew_lock(&mut self) -> Result<(), LogError> {
+        let path = self.directory.file_path(LOCK_NAME);
+        match self.directory.disk.lock(&path) {
+            Ok(lock) => self.lock = lock,
+            // The file is still the one that this writer has locked.
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Err(error) => return Err(LogError::io("lock", &path)(error)),
+        }
         Ok(())
     }
 
