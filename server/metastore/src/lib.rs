@@ -8,6 +8,7 @@ mod client_threads;
 mod discovery;
 mod early_connections;
 mod endpoints;
+pub mod exit;
 mod first_start;
 mod listeners;
 pub mod memory_budget;

@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 
 use metastore_options::{Config, Parsed};
 use metastore_proxy::{grpc, tcp};
+use metastore_server::exit::{exit, exit_with_error};
 use metastore_server::memory_budget::MemoryBudget;
 use metastore_server::run_error::RunError;
 use metastore_server::start;
@@ -81,11 +82,7 @@ fn main() -> ExitCode {
             tracing::error!(%error, "cannot restart; start this member again");
             exit(1)
         }
-        Err(error) => {
-            let fields = [("error", error.to_string().into())];
-            log::record(log::Level::Fatal, log::here!(), "member exited", &fields);
-            exit(1)
-        }
+        Err(error) => exit_with_error(&error.to_string()),
     }
 }
 
@@ -99,16 +96,6 @@ fn restart() -> io::Error {
             Command::new(path).arg0(arguments.next().unwrap_or_default()).args(arguments).exec()
         }
         Err(error) => error,
-    }
-}
-
-/// Exits without running C++ static destructors, which would crash threads that are still reading the store.
-fn exit(status: i32) -> ! {
-    log::flush();
-    // SAFETY: `_exit` takes an integer and does not return.
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::_exit(status)
     }
 }
 

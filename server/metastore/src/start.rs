@@ -15,6 +15,7 @@ use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_api::{Services, ServicesOptions};
 use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
+use metastore_data_directory::guard::DirectoryGuard;
 use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{self as identity_file, Identity};
 use metastore_data_directory::repair::Storage;
@@ -49,6 +50,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 
 use crate::client_threads::ClientThreads;
+use crate::exit::exit_with_error;
 use crate::first_start;
 use crate::listeners::{self, ClientSocket};
 use crate::mirror::Source;
@@ -104,8 +106,11 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
     let Some(identity) = identity.await? else {
         return Ok(());
     };
+    let guard =
+        DirectoryGuard::start(&directory, &assemble::log_directory(&config), exit_with_error)?;
     let health = assemble::open_health(&config, &identity)?;
-    let storage = assemble::storage(&config, &identity, &health);
+    let storage =
+        Storage { disk: Arc::clone(&guard) as _, ..assemble::storage(&config, &identity, &health) };
     let engines = assemble::open_engines(&config, &health)?;
     let find_leaders =
         || first_start::find_leaders(&sockets.dialer, identity.cluster_id, health.peers());
@@ -141,6 +146,8 @@ async fn run_steps(mut config: Config) -> Result<(), RunError> {
         reason = crate::mirror::detect_mirroring_without_source(&keyspace, &source) => ExitReason::Failed(reason),
         () = repair::wait_until_repair_is_due(Arc::clone(&running.member)) => ExitReason::Repair,
     };
+    // Stopping flushes the store.
+    guard.check();
     let restart = if matches!(exit_reason, ExitReason::Repair) {
         Restart::ForRepair
     } else {

@@ -207,6 +207,43 @@ async fn an_idle_single_member_survives_the_loss_of_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_exits_without_writing_to_a_directory_that_replaced_its_own() {
+    with_test_timeout(async {
+        let mut other = Member::start(Binary::MetaStore).await;
+        other.terminate().await;
+
+        for (name, removal, is_terminated) in [
+            ("member", "mv member old", false),
+            ("member", "mv member old", true),
+            ("member", "rm -r member", false),
+            ("member/raft", "mv member/raft old", false),
+        ] {
+            let mut member = Member::start(Binary::MetaStore).await;
+            put_keys(&member, 0..20).await;
+            let directory = member.data_dir().join(name);
+
+            // Pause the member, so that it never finds the path empty.
+            member.pause();
+            let source = other.data_dir().join(name);
+            shell(&member, &format!("{removal} && cp -a '{}' {name}", source.display()));
+            // A segment with another name looks like the loss of the member's own.
+            shell(&member, "mv member/raft/*01.seg member/raft/0000000000000009.seg");
+            let before = describe_files(&directory);
+            if is_terminated {
+                member.signal(rustix::process::Signal::TERM);
+            }
+            member.resume();
+
+            let status = member.wait_for_exit("its directory was replaced", TIMEOUT).await;
+            let (log, message) = (member.log(), format!("{name} was moved, deleted or replaced"));
+            assert!(!status.success() && log.contains(&message), "{removal}: {log}");
+            assert_eq!(describe_files(&directory), before, "{removal}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "waits two minutes for the flush"]
 async fn a_quiet_store_is_flushed() {
     metastore_tests::with_test_timeout(Duration::from_secs(300), async {

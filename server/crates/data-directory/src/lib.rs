@@ -18,6 +18,7 @@ pub mod applied_position;
 pub mod copies;
 pub mod engines;
 pub mod file_system;
+pub mod guard;
 pub mod health;
 pub mod identity;
 pub mod ids;

@@ -19,6 +19,8 @@ const LOG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Flushes the store periodically. Flushing an unchanged store writes nothing.
 pub(crate) async fn flush_periodically(member: Arc<Member>) {
     while member.options.use_os_threads && member.replication.sleep(FLUSH_INTERVAL).await {
+        // This also ends the process if the data directory was replaced, which a flush would damage.
+        check_log_files(&member).await;
         // A flush that runs out of space stops the member.
         if !member.keyspace.space().disk_is_low.load(Ordering::Relaxed) {
             flush(&member).await;
@@ -29,21 +31,25 @@ pub(crate) async fn flush_periodically(member: Arc<Member>) {
 /// Saves the data if another process deletes or truncates a file of the open log.
 pub(crate) async fn monitor_log_files(member: Arc<Member>) {
     while member.options.use_os_threads && member.replication.sleep(LOG_CHECK_INTERVAL).await {
-        let replication = Arc::clone(&member.replication);
-        let check = spawn_blocking(move || replication.consensus.abandon_lost_segments());
-        let Ok(Some(path)) = check.await else {
-            continue;
-        };
-
-        tracing::error!(
-            file = %path.display(),
-            "a file of the Raft log was deleted or truncated; replacing it with a snapshot. Keep \
-             clean-up jobs away from the data directory"
-        );
-        event(Level::Error, "A file of the Raft log was deleted or truncated".to_owned());
-        // The snapshot has to wait until all entries of the file are committed.
-        flush(&member).await;
+        check_log_files(&member).await;
     }
+}
+
+async fn check_log_files(member: &Member) {
+    let replication = Arc::clone(&member.replication);
+    let check = spawn_blocking(move || replication.consensus.abandon_lost_segments());
+    let Ok(Some(path)) = check.await else {
+        return;
+    };
+
+    tracing::error!(
+        file = %path.display(),
+        "a file of the Raft log was deleted or truncated; replacing it with a snapshot. Keep \
+         clean-up jobs away from the data directory"
+    );
+    event(Level::Error, "A file of the Raft log was deleted or truncated".to_owned());
+    // The snapshot has to wait until all entries of the file are committed.
+    flush(member).await;
 }
 
 async fn flush(member: &Member) {
