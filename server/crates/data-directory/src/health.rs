@@ -40,6 +40,9 @@ pub struct Corruption {
     number: u64,
     /// Why the previous process restarted. Without it, the member first tries to run.
     restart: Option<Restart>,
+    /// Whether a process that started after the detection has failed too.
+    #[serde(default)]
+    pub(crate) has_failed_after_restart: bool,
 }
 
 impl Corruption {
@@ -220,6 +223,7 @@ impl Health {
                     state: State::Intact.after(observation),
                     number: record.totals.detections,
                     restart: None,
+                    has_failed_after_restart: false,
                 });
             }
         });
@@ -339,7 +343,10 @@ impl Health {
 
         let recorded = self.update(|record| {
             if let Some(corruption) = &mut record.corruption {
+                let inherited = self.inherited.as_ref().map(|inherited| inherited.number);
                 corruption.restart = Some(restart);
+                corruption.has_failed_after_restart =
+                    restart == Restart::Failed && inherited == Some(corruption.number);
             }
         });
         if let Err(error) = &recorded {

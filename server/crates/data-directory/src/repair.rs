@@ -20,7 +20,7 @@ use metastore_telemetry::recent::event;
 
 use crate::applied_position::{APPLIED_KEY, decode_row};
 use crate::engines::EngineDirectory;
-use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep, Restart};
+use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep};
 use crate::repair_rule::{Action, CorruptionKind, LogCondition, Situation, decide};
 
 /// Why a member's storage cannot be opened.
@@ -194,11 +194,11 @@ impl Storage {
         &self,
         engines: &EngineDirectory,
         corruption: Corruption,
-        restart: Restart,
     ) -> Result<Option<PendingRepair>, RepairError> {
         let Corruption { kind, state, reason, .. } = corruption.clone();
         // RocksDB repeats a background error until it is reopened, so verify in this process too.
-        if kind == CorruptionKind::Store && restart == Restart::ForRepair && is_intact(engines)? {
+        let needs_verification = !corruption.has_failed_after_restart;
+        if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
             self.health.record_passed_verification(Some(&corruption));
             return Ok(None);
         }

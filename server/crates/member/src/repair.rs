@@ -136,7 +136,7 @@ pub async fn repair_before_start<F: Future<Output = Vec<Leader>>>(
         return Ok(());
     }
 
-    match storage.repair_locally(engines, corruption, restart)? {
+    match storage.repair_locally(engines, corruption)? {
         Some(pending) => {
             replace_from_leader(storage, pending, restart, election_timeout, find_leader).await
         }

@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use metastore_data_directory::health::{CorruptionKind, Health, Restart};
+
 use super::*;
 use crate::support::member_id;
 
@@ -345,6 +347,29 @@ async fn a_healthy_member_cannot_be_removed_while_another_is_under_repair() {
         .await;
         assert!(cluster.members[damaged].log().contains("finished storage repair"));
         client.put("after", "it").await.unwrap();
+    })
+    .await;
+}
+
+/// Leaves the record of a process whose store has failed a read, a scrub, and then a write.
+fn record_damaged_store(member: &Member) {
+    let health = Health::open(&member.data_dir().join("member"), Vec::new()).unwrap();
+    health.report(CorruptionKind::Store, "a background error");
+    health.record_failed_verification(health.corruption().as_ref());
+    assert!(health.record_restart(Restart::Failed));
+}
+
+/// RocksDB repeats one failed read of a compaction until it is reopened.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn failures_within_one_process_do_not_quarantine_an_intact_store() {
+    with_test_timeout(async {
+        let mut member = single_member(&[]).await;
+        member.terminate().await;
+        record_damaged_store(&member);
+
+        member.restart().await;
+        assert_heals(&member, "sticky error").await;
+        assert_nothing_is_quarantined(&member);
     })
     .await;
 }
