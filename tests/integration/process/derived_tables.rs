@@ -66,6 +66,25 @@ async fn a_wrong_value_with_a_valid_checksum_is_detected_and_repaired() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_without_a_repair_source_stops_serving_a_wrong_value() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 2).await;
+        cluster.members[0].client().put(KEY, VALUE).await.unwrap();
+        change_served_value(&mut cluster.members[0]).await;
+        cluster.members[0].restart().await;
+        cluster.members[1].kill();
+
+        let member = &cluster.members[0];
+        assert!(scrub(member).is_some());
+        wait_for_log(member, &["keeping all files", PROBLEM]).await;
+        let client = member.client();
+        let read = tokio::time::timeout(Duration::from_secs(1), client.get_serializable(KEY)).await;
+        assert!(!matches!(read, Ok(Ok(_))), "{read:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wrong_value_does_not_spread_by_snapshot() {
     with_test_timeout(async {
         let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=1"];

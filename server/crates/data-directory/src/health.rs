@@ -43,9 +43,17 @@ pub struct Corruption {
     /// Whether a process that started after the detection has failed too.
     #[serde(default)]
     pub(crate) has_failed_after_restart: bool,
+    /// Whether the tables that serve reads disagree with the records.
+    #[serde(default)]
+    pub(crate) is_inconsistent: bool,
 }
 
 impl Corruption {
+    /// Whether the store is known to hold wrong values that no checksum keeps from being served.
+    pub fn has_wrong_values(&self) -> bool {
+        self.kind == CorruptionKind::Hash || self.is_inconsistent && self.state == State::Damaged
+    }
+
     /// Whether the disk reported an error, rather than returning wrong data.
     pub fn is_io_error(&self) -> bool {
         is_io_error(&self.reason)
@@ -224,7 +232,11 @@ impl Health {
                     number: record.totals.detections,
                     restart: None,
                     has_failed_after_restart: false,
+                    is_inconsistent: false,
                 });
+            }
+            if let Some(known) = &mut record.corruption {
+                known.is_inconsistent |= reason.contains(metastore_store::INCONSISTENT);
             }
         });
         if is_new {
@@ -275,6 +287,7 @@ impl Health {
         Situation {
             kind,
             log,
+            has_wrong_values: record.corruption.as_ref().is_some_and(Corruption::has_wrong_values),
             is_running: false,
             has_peers: !record.peers.is_empty(),
             is_rate_limited: record.is_rate_limited(),

@@ -197,7 +197,7 @@ impl Storage {
     ) -> Result<Option<PendingRepair>, RepairError> {
         let Corruption { kind, state, reason, .. } = corruption.clone();
         // RocksDB repeats a background error until it is reopened, so verify in this process too.
-        let needs_verification = !corruption.has_failed_after_restart;
+        let needs_verification = !corruption.has_failed_after_restart || corruption.is_inconsistent;
         if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
             self.health.record_passed_verification(Some(&corruption));
             return Ok(None);

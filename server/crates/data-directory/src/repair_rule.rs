@@ -26,7 +26,7 @@ const IO_ERRORS_MAX: u32 = 10;
 pub enum CorruptionKind {
     /// The Raft log.
     Log,
-    /// The store's files. Checksums prevent corrupt data from being served.
+    /// The store's files, or the tables that it derives from its records.
     Store,
     /// The store's hash differs from the quorum's, so none of its data may be served.
     Hash,
@@ -129,6 +129,8 @@ pub struct Situation {
     pub kind: CorruptionKind,
     /// The condition of the log.
     pub log: LogCondition,
+    /// Whether reads can return wrong values, because these have valid checksums.
+    pub has_wrong_values: bool,
     /// Whether the member still takes part in Raft.
     pub is_running: bool,
     /// Whether the cluster has other voters.
@@ -200,7 +202,7 @@ pub fn decide(state: State, situation: &Situation) -> Action {
     }
 
     match (kind, log) {
-        (CorruptionKind::Hash, _) if is_running => Action::Stop,
+        _ if situation.has_wrong_values && is_running => Action::Stop,
         _ if situation.is_rate_limited => Action::Wait(Obstacle::FailingDisk),
         (CorruptionKind::Log, LogCondition::Incomplete) if has_peers => Action::RefillLog,
         (CorruptionKind::Log, LogCondition::EndsAt(_) | LogCondition::Unknown)
@@ -241,6 +243,7 @@ mod tests {
     const BASE: Situation = Situation {
         kind: Store,
         log: LOG,
+        has_wrong_values: false,
         is_running: false,
         has_peers: true,
         is_rate_limited: false,
@@ -319,9 +322,21 @@ mod tests {
             (Situation { log: Unknown, ..single }, Wait(NoPeers)),
             (Situation { kind: Hash, ..single }, Wait(NoPeers)),
             (Situation { is_rate_limited: true, ..led }, Wait(FailingDisk)),
-            (Situation { kind: Hash, is_running: true, is_rate_limited: true, ..BASE }, Stop),
         ] {
             assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
+        }
+    }
+
+    #[test]
+    fn wrong_values_are_not_served_even_if_no_repair_is_possible() {
+        let wrong = Situation { has_wrong_values: true, is_running: true, ..BASE };
+        for situation in [
+            wrong,
+            Situation { kind: Hash, ..wrong },
+            Situation { has_peers: false, ..wrong },
+            Situation { is_rate_limited: true, ..wrong },
+        ] {
+            assert_eq!(decide(Damaged, &situation), Stop, "{situation:?}");
         }
     }
 }

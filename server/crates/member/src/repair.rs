@@ -119,8 +119,7 @@ pub async fn repair_before_start<F: Future<Output = Vec<Leader>>>(
     else {
         return Ok(());
     };
-    let is_diverged = corruption.kind == CorruptionKind::Hash;
-    let Some(restart) = restart.or(is_diverged.then_some(Restart::Failed)) else {
+    let Some(restart) = restart.or(corruption.has_wrong_values().then_some(Restart::Failed)) else {
         return Ok(());
     };
 
@@ -152,7 +151,7 @@ async fn replace_from_leader<F: Future<Output = Vec<Leader>>>(
     find_leader: impl Fn() -> F,
 ) -> Result<(), RepairError> {
     let Corruption { kind, state, reason, .. } = pending.corruption.clone();
-    let must_not_run = kind == CorruptionKind::Hash;
+    let must_not_run = pending.corruption.has_wrong_values();
     let wait = WAIT_ELECTION_TIMEOUTS * election_timeout;
     let deadline = Instant::now() + if restart == Restart::Failed { wait } else { Duration::ZERO };
     let (mut has_waited, mut logged) = (false, None);
