@@ -13,7 +13,7 @@ use metastore_consensus::{Consensus, bootstrap_cluster};
 use metastore_data_directory::health::{Health, Restart};
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::repair::Storage;
-use metastore_data_directory::repair_rule::{Leader, State};
+use metastore_data_directory::repair_rule::{RepairSource, State};
 use metastore_member::peers::service::{PeerEvent, PeerService};
 use metastore_member::{Member as Server, NEWER_COMMAND, StateMachine, repair, tasks};
 use metastore_options::{Config, Parsed};
@@ -531,7 +531,11 @@ fn count_quarantined_logs(storage: &Storage) -> usize {
 }
 
 /// Stands in for the HTTP requests with which a stopped member looks for a leader.
-async fn find_leaders(environment: &Environment, id: u64, peers: Vec<SeedMember>) -> Vec<Leader> {
+async fn find_leaders(
+    environment: &Environment,
+    id: u64,
+    peers: Vec<SeedMember>,
+) -> Vec<RepairSource> {
     let reachable = peers.iter().filter(|peer| environment.network.is_connected(id, peer.id.0));
     let reports = reachable.map(|peer| {
         invoke(&environment.endpoints[&peer.id.0], |member| {

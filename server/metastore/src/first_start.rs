@@ -15,7 +15,7 @@ use metastore_api::http_endpoints::{
 };
 use metastore_data_directory::identity::{Identity, SeedMember};
 use metastore_data_directory::ids;
-use metastore_data_directory::repair_rule::Leader;
+use metastore_data_directory::repair_rule::RepairSource;
 use metastore_grpc::body::BoxError;
 use metastore_member::peers::transport::{PeerDialer, peer_address};
 use metastore_network::ListenUrl;
@@ -436,12 +436,12 @@ pub async fn find_leaders(
     dialer: &PeerDialer,
     cluster_id: u64,
     peers: Vec<SeedMember>,
-) -> Vec<Leader> {
+) -> Vec<RepairSource> {
     let cluster_id = &format!("{cluster_id:x}");
     let reports = peers.iter().flat_map(|peer| &peer.peer_urls).map(|url| async move {
         let (_, headers, body) = fetch(dialer, url, REPAIR_SOURCE_PATH).await.ok()?;
         headers.get(CLUSTER_ID_HEADER).filter(|id| *id == cluster_id)?;
-        serde_json::from_slice::<Option<Leader>>(&body).ok()?
+        serde_json::from_slice::<Option<RepairSource>>(&body).ok()?
     });
     futures::future::join_all(reports).await.into_iter().flatten().collect()
 }

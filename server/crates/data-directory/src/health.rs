@@ -289,6 +289,7 @@ impl Health {
             log,
             has_wrong_values: record.corruption.as_ref().is_some_and(Corruption::has_wrong_values),
             is_running: false,
+            is_needed: false,
             has_peers: !record.peers.is_empty(),
             is_rate_limited: record.is_rate_limited(),
             lacks_local_copy: false,

@@ -122,6 +122,25 @@ impl Leader {
     }
 }
 
+/// What a leader tells a damaged member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairSource {
+    /// The state of the leader itself.
+    pub leader: Leader,
+    /// The IDs of all voters.
+    pub voters: Vec<u64>,
+    /// The members that respond, and have the log that the leader had when it was asked.
+    pub up_to_date: Vec<u64>,
+}
+
+/// Whether the `available` voters form a quorum without `member`. Of two voters, the other one is
+/// enough, because waiting would never help.
+pub fn can_spare(member: u64, voters: &[u64], available: &[u64]) -> bool {
+    let others = voters.iter().filter(|id| **id != member);
+    let needed = others.clone().count().min(voters.len() / 2 + 1);
+    others.filter(|id| available.contains(id)).count() >= needed
+}
+
 /// The facts that decide a repair.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation {
@@ -133,6 +152,8 @@ pub struct Situation {
     pub has_wrong_values: bool,
     /// Whether the member still takes part in Raft.
     pub is_running: bool,
+    /// Whether the member can still run, and the others [cannot spare it](can_spare).
+    pub is_needed: bool,
     /// Whether the cluster has other voters.
     pub has_peers: bool,
     /// Whether the member has started too many repairs recently.
@@ -175,6 +196,8 @@ pub enum Obstacle {
     NoLeader,
     /// The leader is still verifying its storage.
     UnverifiedLeader,
+    /// The other voters need this member for a quorum.
+    Needed,
 }
 
 impl Obstacle {
@@ -188,6 +211,7 @@ impl Obstacle {
             Self::FailingDisk => FAILING_DISK_ADVICE,
             Self::NoLeader => "the repair begins when a member with intact storage is the leader",
             Self::UnverifiedLeader => "the repair begins when the leader has verified its storage",
+            Self::Needed => "the repair begins when the other voters form an up-to-date quorum",
         }
     }
 }
@@ -217,6 +241,7 @@ pub fn decide(state: State, situation: &Situation) -> Action {
             Action::RebuildStore
         }
         _ if !has_peers => Action::Wait(Obstacle::NoPeers),
+        _ if situation.is_needed && !situation.has_wrong_values => Action::Wait(Obstacle::Needed),
         _ => match situation.leader.map(|leader| leader.check_replaces(log)) {
             Some(Ok(())) => Action::Replace,
             Some(Err(obstacle)) => Action::Wait(obstacle),
@@ -233,7 +258,7 @@ mod tests {
     use super::CorruptionKind::{Hash, Log, Store};
     use super::LogCondition::{EndsAt, Incomplete, Unknown};
     use super::Observation::{HashDiffers, ReadFailed, VerificationFailed, VerificationPassed};
-    use super::Obstacle::{FailingDisk, NoLeader, NoPeers, UnverifiedLeader};
+    use super::Obstacle::{FailingDisk, Needed, NoLeader, NoPeers, UnverifiedLeader};
     use super::State::{Damaged, Intact, Suspect};
     use super::*;
 
@@ -245,6 +270,7 @@ mod tests {
         log: LOG,
         has_wrong_values: false,
         is_running: false,
+        is_needed: false,
         has_peers: true,
         is_rate_limited: false,
         lacks_local_copy: false,
@@ -316,6 +342,9 @@ mod tests {
             (Situation { kind: Log, log: Incomplete, ..single }, Wait(NoPeers)),
             (Situation { kind: Log, lacks_local_copy: true, ..single }, Wait(NoPeers)),
             (Situation { log: Incomplete, ..BASE }, Wait(NoLeader)),
+            (Situation { is_needed: true, ..led }, Wait(Needed)),
+            (Situation { is_needed: true, has_wrong_values: true, ..led }, Replace),
+            (Situation { is_needed: true, kind: Log, ..led }, PurgeLog),
             (single, RebuildStore),
             (Situation { is_running: true, ..single }, Wait(NoPeers)),
             (Situation { lacks_local_copy: true, ..single }, Wait(NoPeers)),
@@ -324,6 +353,23 @@ mod tests {
             (Situation { is_rate_limited: true, ..led }, Wait(FailingDisk)),
         ] {
             assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
+        }
+    }
+
+    #[test]
+    fn a_member_is_spared_only_by_a_quorum_of_the_other_voters() {
+        for (voters, available, expected) in [
+            (&[1, 2, 3][..], &[2, 3][..], true),
+            (&[1, 2, 3], &[1, 2], false),
+            (&[1, 2, 3], &[2, 4], false),
+            (&[1, 2], &[2], true),
+            (&[1, 2], &[1], false),
+            (&[1, 2, 3, 4, 5], &[2, 3, 4], true),
+            (&[1, 2, 3, 4, 5], &[1, 2, 3], false),
+            (&[2, 3, 4], &[2, 3], true),
+        ] {
+            let actual = can_spare(1, voters, available);
+            assert_eq!(actual, expected, "{available:?} of {voters:?}");
         }
     }
 

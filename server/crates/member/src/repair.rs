@@ -10,12 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use metastore_consensus::StorageHealth;
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::health::{Corruption, CorruptionKind, Restart};
 use metastore_data_directory::identity::SeedMember;
 use metastore_data_directory::repair::{PendingRepair, RepairError, Storage};
-use metastore_data_directory::repair_rule::{Action, Leader, Obstacle, Situation, State, decide};
+use metastore_data_directory::repair_rule::{
+    Action, Leader, Obstacle, RepairSource, Situation, State, can_spare, decide,
+};
 use metastore_proto::MemberId;
 use metastore_proto::storage_status::is_intact;
 use metastore_raft_log::RaftLog;
@@ -34,6 +37,8 @@ const RETRY_ELECTION_TIMEOUTS: u32 = 3;
 const WAIT_ELECTION_TIMEOUTS: u32 = 10;
 /// How long a leader's scrub vouches for its storage. It spans the damaged member's restart.
 const VERIFIED_ELECTION_TIMEOUTS: u32 = 30;
+/// How long a leader waits for its followers to catch up before it reports them as lagging.
+const CATCH_UP_WAIT: Duration = Duration::from_millis(250);
 
 /// The latest scrub that this member ran because another member needs its data.
 #[derive(Clone, Copy, Default)]
@@ -51,6 +56,7 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     let replication = &member.replication;
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
+    let mut logged = None;
     while replication.sleep(POLL_INTERVAL).await {
         member.record_peers();
         if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
@@ -68,9 +74,16 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         let log = member.health.log_condition(replication.consensus.log_state().last);
         let mut situation = Situation { is_running: true, ..member.health.situation(kind, log) };
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
-            situation.leader = member.find_repair_source().await;
+            member.look_for_replacement(&mut situation).await;
         }
-        let delay = match decide(state, &situation) {
+        let action = decide(state, &situation);
+        if let Action::Wait(obstacle) = action
+            && logged.replace(obstacle) != Some(obstacle)
+        {
+            tracing::warn!(advice = obstacle.advice(), "postponing the storage repair");
+        }
+
+        let delay = match action {
             Action::Wait(Obstacle::UnverifiedLeader) => POLL_INTERVAL,
             Action::Run | Action::Verify | Action::Wait(_) => {
                 RETRY_ELECTION_TIMEOUTS * replication.election_timeout()
@@ -108,7 +121,7 @@ pub fn prepare_restart(
 /// # Errors
 /// [`RepairError::Unrepairable`] if a single member needs its administrator, or a log, engine or
 /// I/O error. No data is lost.
-pub async fn repair_before_start<F: Future<Output = Vec<Leader>>>(
+pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     storage: &Storage,
     engines: &EngineDirectory,
     election_timeout: Duration,
@@ -143,7 +156,7 @@ pub async fn repair_before_start<F: Future<Output = Vec<Leader>>>(
     }
 }
 
-async fn replace_from_leader<F: Future<Output = Vec<Leader>>>(
+async fn replace_from_leader<F: Future<Output = Vec<RepairSource>>>(
     storage: &Storage,
     pending: PendingRepair,
     restart: Restart,
@@ -152,6 +165,7 @@ async fn replace_from_leader<F: Future<Output = Vec<Leader>>>(
 ) -> Result<(), RepairError> {
     let Corruption { kind, state, reason, .. } = pending.corruption.clone();
     let must_not_run = pending.corruption.has_wrong_values();
+    let can_run = restart == Restart::ForRepair && kind == CorruptionKind::Store;
     let wait = WAIT_ELECTION_TIMEOUTS * election_timeout;
     let deadline = Instant::now() + if restart == Restart::Failed { wait } else { Duration::ZERO };
     let (mut has_waited, mut logged) = (false, None);
@@ -161,8 +175,16 @@ async fn replace_from_leader<F: Future<Output = Vec<Leader>>>(
             ..pending.situation
         };
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
-            let leaders = find_leader().await.into_iter();
-            situation.leader = leaders.max_by_key(|leader| (leader.last.0, leader.is_verified));
+            let sources = find_leader().await.into_iter();
+            let newest =
+                sources.max_by_key(|source| (source.leader.last.0, source.leader.is_verified));
+            if let Some(RepairSource { leader, voters, up_to_date }) = newest {
+                // Another member may have stopped since this one decided to restart.
+                let member = storage.log_identity.member_id.0;
+                let is_spare = leader.has_quorum && can_spare(member, &voters, &up_to_date);
+                situation.is_needed = can_run && !is_spare;
+                situation.leader = Some(leader);
+            }
         }
 
         let obstacle = match decide(state, &situation) {
@@ -241,9 +263,30 @@ impl Member {
         }
     }
 
+    /// Finds out whether the others can spare this running member, and if so, asks the leader.
+    async fn look_for_replacement(self: &Arc<Self>, situation: &mut Situation) {
+        let member = self.replication.member_id.0;
+        let voters: Vec<_> = self.replication.consensus.voters().iter().map(|id| id.0).collect();
+        // Damaged members take turns, lowest ID first. Until its turn, each keeps its log and votes.
+        let checks = voters.iter().copied().map(|id| async move {
+            let status = self.member_status(MemberId(id)).await.ok()?;
+            (id > member || is_intact(&status.errors)).then_some(id)
+        });
+        let mut available: Vec<_> = join_all(checks).await.into_iter().flatten().collect();
+
+        // Asking makes the leader scrub, so do not ask in vain.
+        if can_spare(member, &voters, &available)
+            && let Some(source) = self.find_repair_source().await
+        {
+            available.retain(|id| source.up_to_date.contains(id));
+            situation.leader = Some(source.leader);
+        }
+        situation.is_needed = !can_spare(member, &voters, &available);
+    }
+
     /// Returns the leader's report for a damaged member, or `None` if no intact leader responds.
     /// The leader starts a scrub unless it has just passed one.
-    pub async fn find_repair_source(self: &Arc<Self>) -> Option<Leader> {
+    pub async fn find_repair_source(self: &Arc<Self>) -> Option<RepairSource> {
         let replication = &self.replication;
         let Some(leader) = replication.leader().filter(|id| *id != replication.member_id) else {
             return self.report_as_repair_source().await;
@@ -256,19 +299,39 @@ impl Member {
     }
 
     /// This member's own report, or `None` unless it is an intact leader.
-    pub(crate) async fn report_as_repair_source(self: &Arc<Self>) -> Option<Leader> {
+    pub(crate) async fn report_as_repair_source(self: &Arc<Self>) -> Option<RepairSource> {
         let consensus = &self.replication.consensus;
+        let up_to_date = self.up_to_date_members().await;
         let read = if consensus.is_leader() { consensus.read_index().await.ok() } else { None };
         let last = consensus.leader_log_end().await?;
         if self.health.problem().is_some() {
             return None;
         }
 
-        Some(Leader {
+        let leader = Leader {
             has_quorum: read.is_some_and(|read| read.term == last.term),
             last: (last.term.0, last.index.0),
             is_verified: self.verify_as_repair_source()?,
-        })
+        };
+        let voters = consensus.voters().iter().map(|id| id.0).collect();
+        Some(RepairSource { leader, voters, up_to_date })
+    }
+
+    /// This leader, and the members that respond and soon have the log that it has now.
+    async fn up_to_date_members(&self) -> Vec<u64> {
+        let replication = &self.replication;
+        let (last, timeout) =
+            (replication.consensus.log_state().last, replication.election_timeout());
+        let deadline = Instant::now() + CATCH_UP_WAIT;
+        loop {
+            let mut peers = replication.consensus.progress();
+            peers.retain(|peer| peer.last_contact.is_some_and(|age| age < timeout));
+            if peers.iter().all(|peer| peer.matched >= last) || Instant::now() >= deadline {
+                let up_to_date = peers.iter().filter(|peer| peer.matched >= last);
+                return up_to_date.map(|peer| peer.id.0).chain([replication.member_id.0]).collect();
+            }
+            sleep(CATCH_UP_WAIT / 10).await;
+        }
     }
 
     /// Whether a scrub has just passed, or `None` if one has just failed. Otherwise starts one.

@@ -201,8 +201,8 @@ pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
         }
         let log = member.health.log_condition(member.replication.consensus.log_state().last);
         if needs_space
-            && let Some(leader) = member.find_repair_source().await
-            && leader.check_replaces(log).is_ok()
+            && let Some(source) = member.find_repair_source().await
+            && source.leader.check_replaces(log).is_ok()
         {
             member.remove_quarantined_files(true).await;
             needs_space = false;

@@ -373,3 +373,51 @@ async fn failures_within_one_process_do_not_quarantine_an_intact_store() {
     })
     .await;
 }
+
+/// Damages the store of a running member, and waits until the member has confirmed that.
+async fn damage_running_store(member: &Member) {
+    // A scrub flushes the store, which puts the cold value into an SST file.
+    assert!(scrub(member).status.success());
+    corrupt_cold_value(&member.data_dir().join("member/store"));
+    assert!(!scrub(member).status.success());
+    wait_for_log(member, &["confirmed storage corruption"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_running_member_keeps_its_files_while_the_quorum_needs_it() {
+    with_test_timeout(async {
+        let (mut cluster, [leader, follower, down]) = cold_cluster(&[]).await;
+        cluster.members[down].kill();
+        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        damage_running_store(&cluster.members[follower]).await;
+        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
+        assert_nothing_is_quarantined(&cluster.members[follower]);
+
+        cluster.members[down].respawn();
+        wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
+        assert_heals(&cluster.members[follower], "the third member is back").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn two_running_members_with_damaged_stores_both_heal() {
+    with_test_timeout(async {
+        let (cluster, [_, first, second]) = cold_cluster(&[]).await;
+        let followers = [&cluster.members[first], &cluster.members[second]];
+        for member in followers {
+            assert!(scrub(member).status.success());
+            corrupt_cold_value(&member.data_dir().join("member/store"));
+        }
+        for member in followers {
+            assert!(!scrub(member).status.success());
+        }
+
+        for member in followers {
+            wait_for_log(member, &["finished storage repair"]).await;
+            assert_heals(member, "two damaged followers").await;
+        }
+    })
+    .await;
+}
