@@ -21,7 +21,7 @@ use metastore_telemetry::recent::event;
 use crate::applied_position::{APPLIED_KEY, decode_row};
 use crate::engines::EngineDirectory;
 use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep};
-use crate::repair_rule::{Action, CorruptionKind, LogCondition, Situation, decide};
+use crate::repair_rule::{Action, CorruptionKind, LogCondition, Situation, State, decide};
 
 /// Why a member's storage cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -49,7 +49,7 @@ pub enum RepairError {
 }
 
 const FORCE_NEW_CLUSTER_ADVICE: &str = "--force-new-cluster would make the corrupt data the only copy: start without that option so that this member \
-    repairs itself, use the option on an intact member, or salvage the data as docs/self-healing.md describes";
+    repairs itself, use the option on an intact member, or salvage the data with `metastoreutl recover`";
 const WAL_DIRECTORY_ADVICE: &str = "start with the previous --wal-dir, and mount its volume; to have the log rebuilt from the other \
     members, create the WAL directory with an empty file named `lock` in it";
 
@@ -107,10 +107,10 @@ impl Storage {
         let record = self.health.record();
         let under_repair =
             record.repair.as_ref().filter(|repair| repair.kind != CorruptionKind::Log);
-        let diverged =
-            record.corruption.as_ref().filter(|known| known.kind == CorruptionKind::Hash);
+        let damaged = (record.corruption.as_ref())
+            .filter(|known| known.kind != CorruptionKind::Log && known.state == State::Damaged);
         let reason =
-            under_repair.map(|repair| &repair.reason).or(diverged.map(|known| &known.reason));
+            under_repair.map(|repair| &repair.reason).or(damaged.map(|known| &known.reason));
         if let Some(reason) = reason.filter(|_| self.force_new_cluster).cloned() {
             return Err(RepairError::Unrepairable { reason, advice: FORCE_NEW_CLUSTER_ADVICE });
         }

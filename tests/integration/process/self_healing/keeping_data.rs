@@ -421,3 +421,17 @@ async fn two_running_members_with_damaged_stores_both_heal() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn force_new_cluster_refuses_a_damaged_store() {
+    with_test_timeout(async {
+        let mut member = single_member(&[]).await;
+        member.terminate().await;
+        record_damaged_store(&member);
+
+        member.add_flag("--force-new-cluster");
+        member.respawn();
+        assert_exits_with(&mut member, "metastoreutl recover").await;
+    })
+    .await;
+}
