@@ -153,15 +153,16 @@ impl Storage {
         let is_being_replaced = record.repair.is_some_and(|repair| {
             matches!(repair.step, RepairStep::Quarantine | RepairStep::CreateLog)
         });
-        if !is_being_replaced && self.log_exists && !has_segments(&*self.disk, &self.log_directory)?
-        {
+        if self.log_exists && !has_segments(&*self.disk, &self.log_directory)? {
             let reason = format!("the log files in {path} are gone");
             let may_be_unmounted = (self.has_dedicated_wal_dir || record.has_dedicated_wal_dir)
                 && self.disk.open(&self.log_directory.join("lock")).is_err();
             if may_be_unmounted && !self.force_new_cluster {
                 return Err(RepairError::Unrepairable { reason, advice: WAL_DIRECTORY_ADVICE });
             }
-            return Ok(LogFiles::Missing(reason));
+            if !is_being_replaced {
+                return Ok(LogFiles::Missing(reason));
+            }
         }
 
         let log = if is_being_replaced {

@@ -435,3 +435,33 @@ async fn force_new_cluster_refuses_a_damaged_store() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_repair_does_not_resume_without_the_wal_volume() {
+    with_test_timeout(async {
+        let (mut cluster, [_, follower, _]) = cold_cluster(&[]).await;
+        let member = &mut cluster.members[follower];
+        member.terminate().await;
+        let directory = member.data_dir().join("member");
+        let [wal, unmounted] =
+            ["wal", "unmounted"].map(|name| member.data_dir().with_file_name(name));
+        fs::rename(newest_segment(&directory).parent().unwrap(), &wal).unwrap();
+        member.add_flag(&format!("--wal-dir={}", wal.display()));
+
+        // A file in place of the quarantine directory interrupts the repair.
+        remove(&database_file(&directory, "MANIFEST"));
+        fs::write(wal.join("damaged-1"), "").unwrap();
+        member.respawn();
+        assert_exits_with(member, "starting storage repair").await;
+        remove(&wal.join("damaged-1"));
+
+        fs::rename(&wal, &unmounted).unwrap();
+        member.respawn();
+        assert_exits_with(member, "mount its volume").await;
+
+        fs::rename(&unmounted, &wal).unwrap();
+        member.respawn();
+        assert_heals(member, "the volume is back").await;
+    })
+    .await;
+}
