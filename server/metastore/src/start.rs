@@ -683,32 +683,46 @@ fn log_shutdown(config: &Config, text: &'static str) {
     );
 }
 
-/// Transfers leadership to the most up-to-date voter, breaking ties by connection age, and flushes the engine.
+/// The most up-to-date healthy voter, breaking ties by connection age. If a voter is too slow to
+/// report its health within `timeout`, trying it is still better than waiting for an election.
+async fn choose_successor(member: &Member, timeout: Duration) -> Option<MemberId> {
+    let replication = &member.replication;
+    let voters = replication.status().voters;
+    let mut peers = replication.consensus.progress();
+    peers.retain(|peer| voters.contains(&peer.id));
+    peers.sort_by_cached_key(|peer| (peer.matched, replication.peer_health.active_for(peer.id)));
+
+    let deadline = tokio::time::Instant::now() + timeout;
+    for peer in peers.iter().rev() {
+        if tokio::time::timeout_at(deadline, member.is_healthy(peer.id)).await != Ok(false) {
+            return Some(peer.id);
+        }
+    }
+    None
+}
+
+/// Transfers leadership, and flushes the engine.
 async fn stop_gracefully(member: &Member, election_timeout: Duration) {
     let started = Instant::now();
     // A longer leadership transfer would block clients for more time than an ordinary election.
     let transfer_timeout = election_timeout * 7 / 10;
     let replication = &member.replication;
     if replication.is_leader() {
-        let status = replication.status();
-        let target = replication
-            .consensus
-            .progress()
-            .into_iter()
-            .filter(|peer| peer.id != replication.member_id && status.voters.contains(&peer.id))
-            .max_by_key(|peer| (peer.matched, replication.peer_health.active_for(peer.id)));
-        match target {
+        match choose_successor(member, transfer_timeout / 3).await {
             Some(target) => {
-                let transfer =
-                    replication.consensus.transfer_leader(target.id, transfer_timeout).await;
+                let remaining = transfer_timeout.saturating_sub(started.elapsed());
+                let transfer = replication.consensus.transfer_leader(target, remaining).await;
                 match transfer {
                     Ok(()) => tracing::info!(
-                        "new-leader-member-id" = format!("{:x}", target.id),
+                        "new-leader-member-id" = format!("{target:x}"),
                         took = ?started.elapsed(),
                         "leadership transfer finished"
                     ),
                     Err(error) => tracing::warn!(%error, "leadership transfer failed"),
                 }
+            }
+            None if replication.status().voters.len() > 1 => {
+                tracing::warn!("skipped leadership transfer: no other voter is healthy");
             }
             None => tracing::info!("skipped leadership transfer for single voting member cluster"),
         }

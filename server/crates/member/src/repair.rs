@@ -235,7 +235,7 @@ impl Member {
 
     /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and
     /// the operator go by the same report.
-    pub(crate) async fn is_healthy(&self, member: MemberId) -> bool {
+    pub async fn is_healthy(&self, member: MemberId) -> bool {
         self.member_status(member).await.is_ok_and(|status| is_intact(&status.errors))
     }
 

@@ -465,3 +465,21 @@ async fn an_interrupted_repair_does_not_resume_without_the_wal_volume() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stopping_leader_does_not_hand_over_to_a_damaged_voter() {
+    with_test_timeout(async {
+        let (mut cluster, [leader, follower, down]) = cold_cluster(&[]).await;
+        cluster.members[down].kill();
+        cluster.members[leader].client().put("missed", "write").await.unwrap();
+        damage_running_store(&cluster.members[follower]).await;
+        let damaged = format!("{:x}", member_id(&cluster.members[follower]).await);
+
+        cluster.members[leader].terminate().await;
+        let log = cluster.members[leader].log();
+        let mut transfers =
+            log.lines().filter(|line| line.contains("leadership transfer finished"));
+        assert!(!transfers.any(|line| line.contains(&damaged)), "{log}");
+    })
+    .await;
+}
