@@ -292,6 +292,7 @@ impl Health {
             is_needed: false,
             has_peers: !record.peers.is_empty(),
             is_rate_limited: record.is_rate_limited(),
+            lacks_space: false,
             lacks_local_copy: false,
             leader: None,
         }

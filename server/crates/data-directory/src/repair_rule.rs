@@ -158,6 +158,8 @@ pub struct Situation {
     pub has_peers: bool,
     /// Whether the member has started too many repairs recently.
     pub is_rate_limited: bool,
+    /// Whether a running member's disks have too little space for a snapshot and a new log.
+    pub lacks_space: bool,
     /// Set once the member has found that its own files cannot replace the damaged ones.
     pub lacks_local_copy: bool,
     /// The leader, if another member has reported one.
@@ -198,6 +200,8 @@ pub enum Obstacle {
     UnverifiedLeader,
     /// The other voters need this member for a quorum.
     Needed,
+    /// Its disk is too full.
+    NoSpace,
 }
 
 impl Obstacle {
@@ -212,6 +216,7 @@ impl Obstacle {
             Self::NoLeader => "the repair begins when a member with intact storage is the leader",
             Self::UnverifiedLeader => "the repair begins when the leader has verified its storage",
             Self::Needed => "the repair begins when the other voters form an up-to-date quorum",
+            Self::NoSpace => "the repair begins when the disk has space for a snapshot",
         }
     }
 }
@@ -232,7 +237,11 @@ pub fn decide(state: State, situation: &Situation) -> Action {
         (CorruptionKind::Log, LogCondition::EndsAt(_) | LogCondition::Unknown)
             if !lacks_local_copy =>
         {
-            Action::PurgeLog
+            if situation.lacks_space {
+                Action::Wait(Obstacle::NoSpace)
+            } else {
+                Action::PurgeLog
+            }
         }
         // A running single member serves what it can read, and might not start again.
         (CorruptionKind::Store, LogCondition::EndsAt(_))
@@ -258,7 +267,7 @@ mod tests {
     use super::CorruptionKind::{Hash, Log, Store};
     use super::LogCondition::{EndsAt, Incomplete, Unknown};
     use super::Observation::{HashDiffers, ReadFailed, VerificationFailed, VerificationPassed};
-    use super::Obstacle::{FailingDisk, Needed, NoLeader, NoPeers, UnverifiedLeader};
+    use super::Obstacle::{FailingDisk, Needed, NoLeader, NoPeers, NoSpace, UnverifiedLeader};
     use super::State::{Damaged, Intact, Suspect};
     use super::*;
 
@@ -273,6 +282,7 @@ mod tests {
         is_needed: false,
         has_peers: true,
         is_rate_limited: false,
+        lacks_space: false,
         lacks_local_copy: false,
         leader: None,
     };
@@ -336,6 +346,7 @@ mod tests {
         let single = Situation { has_peers: false, ..BASE };
         for (situation, action) in [
             (Situation { kind: Log, is_running: true, ..BASE }, PurgeLog),
+            (Situation { kind: Log, is_running: true, lacks_space: true, ..led }, Wait(NoSpace)),
             (Situation { kind: Log, log: Unknown, ..led }, PurgeLog),
             (Situation { kind: Log, log: Unknown, ..single }, PurgeLog),
             (Situation { kind: Log, log: Incomplete, ..BASE }, RefillLog),

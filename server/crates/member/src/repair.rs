@@ -25,6 +25,7 @@ use metastore_raft_log::RaftLog;
 use metastore_replication::PeerCall;
 use tokio::time::{Instant, sleep};
 
+use crate::reserve::HEADROOM_BYTES;
 use crate::scrub::ScrubRate;
 use crate::{Member, StateMachine};
 
@@ -72,7 +73,11 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         }
 
         let log = member.health.log_condition(replication.consensus.log_state().last);
-        let mut situation = Situation { is_running: true, ..member.health.situation(kind, log) };
+        let mut situation = Situation {
+            is_running: true,
+            lacks_space: member.lacks_space_for_purge(),
+            ..member.health.situation(kind, log)
+        };
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
             member.look_for_replacement(&mut situation).await;
         }
@@ -231,6 +236,14 @@ impl Member {
         if let Some(peers) = peers.collect() {
             self.health.set_peers(peers);
         }
+    }
+
+    /// A RocksDB snapshot only flushes and links files, but the memory engine writes all its data.
+    fn lacks_space_for_purge(&self) -> bool {
+        let reader = self.keyspace.reader();
+        let copied = if reader.engine().is_persistent() { None } else { reader.size().ok() };
+        let needed = HEADROOM_BYTES + copied.map_or(0, |size| size.physical_bytes);
+        self.disk_space().is_some_and(|space| space.free < needed)
     }
 
     /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and

@@ -19,7 +19,7 @@ use crate::status::DISK_IS_LOW;
 
 const FILE_NAME: &str = "reserve";
 /// The free disk space that a member needs to run: enough for a Raft log segment and a memtable flush.
-const HEADROOM_BYTES: u64 = 128 << 20;
+pub(crate) const HEADROOM_BYTES: u64 = 128 << 20;
 /// With more free disk space than this, the reserve file is not created: it would only enlarge copies of the data
 /// directory.
 const AMPLE_FREE_BYTES: u64 = 4 << 30;
