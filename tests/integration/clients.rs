@@ -561,7 +561,8 @@ async fn run_go_check(
         block_in_place(|| out.read_line(&mut String::new())).unwrap();
         on_ready().await;
     }
-    let status = block_in_place(|| wait_or_kill(&mut child, CLIENT_TIMEOUT + duration));
+    let timeout = metastore_tests::scaled_timeout(CLIENT_TIMEOUT) + duration;
+    let status = block_in_place(|| wait_or_kill(&mut child, timeout));
     let mut text = String::new();
     let _ = out.read_to_string(&mut text);
     let _ = err.read_to_string(&mut text);

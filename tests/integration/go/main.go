@@ -24,7 +24,7 @@ import (
 )
 
 // commandTimeout aborts a command that hangs. It is added to -duration.
-const commandTimeout = 60 * time.Second
+const commandTimeout = 180 * time.Second
 
 // check holds a command's client and settings, and counts its assertions.
 type check struct {

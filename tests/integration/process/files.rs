@@ -252,8 +252,11 @@ async fn a_quiet_store_is_flushed() {
         let store = member.data_dir().join("member/store");
         let manifest_bytes = || files(&store, "MANIFEST").pop().unwrap().metadata().unwrap().len();
         let before = manifest_bytes();
+        // A flush appends several records, and counts only once the last one is written.
         eventually("the store is flushed", Duration::from_secs(150), || async {
-            ensure(manifest_bytes() > before, before)
+            let bytes = manifest_bytes();
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            ensure(bytes > before && manifest_bytes() == bytes, bytes)
         })
         .await;
 
