@@ -54,7 +54,8 @@ fn strings(value: &Value) -> Vec<String> {
 impl Fixture {
     async fn open(name: &str, engine: &'static str) -> Self {
         let lock_file = std::env::temp_dir().join(format!("metastore-test-ports-{name}"));
-        let lock_file = File::create(lock_file).unwrap();
+        // Another user may own the file. Reading it is enough for a lock.
+        let lock_file = File::open(&lock_file).or_else(|_| File::create(&lock_file)).unwrap();
         retry("the ports are free", PORTS_TIMEOUT, || async { lock_file.try_lock() }).await;
         let dir = TestDir::new();
         let fixtures_dir =
