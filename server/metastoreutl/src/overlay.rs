@@ -10,8 +10,16 @@ use metastore_raft_log::repair::QUARANTINE_PREFIX;
 use tempfile::TempDir;
 
 /// Name prefixes of large files and directories that opening a data directory does not need.
-const SKIPPED: [&str; 7] =
-    [QUARANTINE_PREFIX, "etcd-", "incoming", "lost+found", "reserve", "spare", "unfinished-"];
+const SKIPPED: [&str; 8] = [
+    QUARANTINE_PREFIX,
+    "etcd-",
+    "incoming",
+    "lost+found",
+    "replacement",
+    "reserve",
+    "spare",
+    "unfinished-",
+];
 /// Extensions of the files that the engines never modify. They hold most of the data, and are
 /// symlinked instead of copied.
 const IMMUTABLE: [&str; 3] = ["sst", "blob", "snapshot"];

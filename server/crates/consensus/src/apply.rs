@@ -628,7 +628,9 @@ impl RaftStateMachine<TypeConfig> for StateMachineAdapter {
     }
 }
 
-fn to_openraft_snapshot(files: SnapshotFiles) -> io::Result<SnapshotOf<TypeConfig, SnapshotFiles>> {
+pub(crate) fn to_openraft_snapshot(
+    files: SnapshotFiles,
+) -> io::Result<SnapshotOf<TypeConfig, SnapshotFiles>> {
     let membership = decode_membership(files.applied.membership.clone())
         .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
     Ok(Snapshot {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
@@ -39,9 +40,9 @@ use crate::raft_types::{
 };
 use crate::read_index::ReadIndexRounds;
 use crate::recovery::RecoveryGate;
-use crate::state_machine::{LogPosition, StateMachine};
+use crate::state_machine::{AppliedState, LogPosition, StateMachine};
 use crate::status::{ConsensusStatus, PeerProgress, ReadIndex};
-use crate::transport::{Connector, Listener, Peers};
+use crate::transport::{Connector, Listener, Peers, snapshot};
 
 /// A handle to a member's Raft node. It can be cloned and used from any runtime.
 ///
@@ -507,7 +508,7 @@ impl Consensus {
 
     /// Returns the path of a log file that was deleted or truncated since the last call. The node
     /// then replaces the file's entries with a snapshot, once they are applied. Blocks.
-    pub fn abandon_lost_segments(&self) -> Option<std::path::PathBuf> {
+    pub fn abandon_lost_segments(&self) -> Option<PathBuf> {
         self.inner.log.abandon_lost_segments()
     }
 
@@ -646,6 +647,21 @@ impl Consensus {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         self.inner.peers.call(to.0, method, body, timeout).await
+    }
+
+    /// Fetches a new snapshot from another member into the empty `directory`, and returns its
+    /// announced state. The snapshot is neither verified nor installed.
+    ///
+    /// # Errors
+    /// `StorageFull` if it has more than `bytes_max` bytes, or another I/O error. The directory may
+    /// then hold partial files. Safe to retry with an empty one.
+    pub async fn fetch_snapshot(
+        &self,
+        from: MemberId,
+        directory: &Path,
+        bytes_max: u64,
+    ) -> io::Result<AppliedState> {
+        snapshot::fetch(&self.inner.peers.link(from.0), directory, bytes_max).await
     }
 
     /// Stops the core, the transport and the apply thread, and closes the log. Does not transfer leadership. Calls in

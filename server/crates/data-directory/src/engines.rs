@@ -31,7 +31,7 @@ use crate::health::Health;
 use crate::metadata_file;
 
 /// Marks a complete snapshot. A directory without it is left over from a crash.
-const COMPLETE_MARKER: &str = "COMPLETE";
+pub(crate) const COMPLETE_MARKER: &str = "COMPLETE";
 
 /// How often to check whether a replaced engine or snapshot is still in use.
 const UNUSED_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -75,7 +75,7 @@ impl EngineKind {
 /// ```
 pub struct EngineDirectory {
     kind: EngineKind,
-    root: PathBuf,
+    pub(crate) root: PathBuf,
     rocksdb: RocksDbOptions,
     /// Gives unfinished snapshots unique names, since one may be built while another is being installed.
     next_snapshot_number: AtomicU64,
@@ -88,11 +88,11 @@ pub(crate) struct CurrentGeneration {
     pub generation: u64,
 }
 
-fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
+pub(crate) fn io_error(context: String) -> impl FnOnce(io::Error) -> EngineError {
     move |source| EngineError::Io { context, source }
 }
 
-fn sync_directory(path: &Path) -> Result<(), EngineError> {
+pub(crate) fn sync_directory(path: &Path) -> Result<(), EngineError> {
     fs::File::open(path)
         .and_then(|directory| directory.sync_all())
         .map_err(io_error(format!("sync directory {}", path.display())))
@@ -108,7 +108,7 @@ fn target_exists(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::DirectoryNotEmpty | io::ErrorKind::AlreadyExists)
 }
 
-fn remove_directory(path: &Path) -> Result<(), EngineError> {
+pub(crate) fn remove_directory(path: &Path) -> Result<(), EngineError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             Err(EngineError::Io { context: format!("remove {}", path.display()), source: error })
@@ -470,12 +470,12 @@ fn encode_marker(applied: &AppliedState) -> Vec<u8> {
 }
 
 /// Returns `None` if the marker is damaged.
-fn decode_marker(bytes: &[u8]) -> Option<AppliedState> {
+pub(crate) fn decode_marker(bytes: &[u8]) -> Option<AppliedState> {
     let applied = applied_position::decode(bytes.to_vec().into()).ok()?;
     (encode_marker(&applied) == bytes).then_some(applied)
 }
 
-fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(), EngineError> {
+pub(crate) fn write_marker(directory: &Path, applied: &AppliedState) -> Result<(), EngineError> {
     let marker = directory.join(COMPLETE_MARKER);
     metadata_file::replace(&marker, &encode_marker(applied))
         .map_err(io_error(format!("write {}", marker.display())))

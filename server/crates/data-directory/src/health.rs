@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::identity::SeedMember;
 use crate::metadata_file;
 pub use crate::repair_rule::CorruptionKind;
-use crate::repair_rule::{LogCondition, Observation, Obstacle, Situation, State};
+use crate::repair_rule::{LogCondition, Observation, Obstacle, Replacement, Situation, State};
 
 const FILE_NAME: &str = "health.json";
 
@@ -79,6 +79,8 @@ pub enum Restart {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum RepairStep {
+    /// Quarantine only the store, and put the [replacement](crate::replacement) in its place.
+    SwitchStore,
     Quarantine,
     CreateLog,
     /// [`Recovery::Unconfirmed`].
@@ -294,6 +296,7 @@ impl Health {
             is_rate_limited: record.is_rate_limited(),
             lacks_space: false,
             lacks_local_copy: false,
+            replacement: Replacement::Unavailable,
             leader: None,
         }
     }

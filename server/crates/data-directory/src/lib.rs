@@ -4,6 +4,7 @@
 //! <data-dir>/member/identity.json   member and cluster IDs        identity, ids
 //! <data-dir>/member/health.json     corruption and repairs        health
 //! <data-dir>/member/damaged-<n>/    quarantined files             repair
+//! <data-dir>/member/replacement/    replaces a damaged store      replacement
 //! <data-dir>/member/raft/           the Raft log                  layout
 //! <data-dir>/member/store/          the engine's generations      engines
 //! <data-dir>/member/snapshot/       snapshots for followers       engines
@@ -28,3 +29,4 @@ pub mod members;
 mod metadata_file;
 pub mod repair;
 pub mod repair_rule;
+pub mod replacement;

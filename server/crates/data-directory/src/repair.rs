@@ -1,8 +1,8 @@
 //! The file operations of a repair. They run while consensus is stopped, and only when
 //! [`crate::repair_rule`] calls for them.
 //!
-//! The log is quarantined with a damaged store, because a leader only sends a snapshot to a member
-//! that lacks entries.
+//! Without a [`replacement`], the log is quarantined with a damaged store, because a leader only
+//! sends a snapshot to a member that lacks entries.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -21,7 +21,10 @@ use metastore_telemetry::recent::event;
 use crate::applied_position::{APPLIED_KEY, decode_row};
 use crate::engines::EngineDirectory;
 use crate::health::{Corruption, Health, HealthRecord, Repair, RepairStep};
-use crate::repair_rule::{Action, CorruptionKind, LogCondition, Situation, State, decide};
+use crate::repair_rule::{
+    Action, CorruptionKind, LogCondition, Replacement, Situation, State, decide,
+};
+use crate::replacement;
 
 /// Why a member's storage cannot be opened.
 #[derive(Debug, thiserror::Error)]
@@ -136,6 +139,9 @@ impl Storage {
             }
         };
 
+        // No repair has used it, and it would soon be outdated.
+        replacement::remove(&self.member_directory)?;
+
         // A full disk must not prevent startup.
         self.health
             .update_best_effort(|record| record.has_dedicated_wal_dir = self.has_dedicated_wal_dir);
@@ -148,6 +154,8 @@ impl Storage {
     }
 
     fn inspect_log(&self) -> Result<LogFiles, RepairError> {
+        self.finish_store_switch()?;
+
         let record = self.health.record();
         let path = self.log_directory.display();
         let is_being_replaced = record.repair.is_some_and(|repair| {
@@ -220,7 +228,14 @@ impl Storage {
         };
 
         let mut situation = self.health.situation(kind, condition);
+        if log.as_ref().is_some_and(|log| engines.has_replacement(log.purged)) {
+            situation.replacement = Replacement::Verified;
+        }
         let is_repaired = match decide(state, &situation) {
+            Action::SwitchStore => {
+                self.begin_store_switch(condition, reason)?;
+                true
+            }
             Action::PurgeLog => self.purge_unreadable_log(engines, &reason)?,
             Action::RebuildStore => self.rebuild_store(engines, log.as_ref(), &reason)?,
             Action::RefillLog => {
@@ -229,9 +244,12 @@ impl Storage {
                 self.record_lost_entries(reason, step)?;
                 true
             }
-            Action::Run | Action::Verify | Action::Stop | Action::Replace | Action::Wait(_) => {
-                false
-            }
+            Action::Run
+            | Action::Verify
+            | Action::Stop
+            | Action::FetchStore
+            | Action::Replace
+            | Action::Wait(_) => false,
         };
         situation.lacks_local_copy = true;
         Ok((!is_repaired).then_some(PendingRepair { situation, corruption, log }))
@@ -334,6 +352,38 @@ impl Storage {
             let kind = record.repair.as_ref().map_or(CorruptionKind::Log, |repair| repair.kind);
             record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged: None });
         })
+    }
+
+    /// Commits to [`Action::SwitchStore`]. [`Storage::open`] then moves the files.
+    fn begin_store_switch(&self, log: LogCondition, reason: String) -> io::Result<()> {
+        let LogCondition::EndsAt(last) = log else {
+            unreachable!("only a member that knows its log switches its store")
+        };
+        let acknowledged = last.map(|last| (last.term.0, last.index.0));
+
+        self.health.update(|record| {
+            record.count_repair();
+            record.corruption = None;
+            let (kind, step) = (CorruptionKind::Store, RepairStep::SwitchStore);
+            record.repair = Some(Repair { kind, reason, step, vote: None, acknowledged });
+        })
+    }
+
+    /// Carries out a recorded [`Action::SwitchStore`]. Idempotent.
+    fn finish_store_switch(&self) -> io::Result<()> {
+        let repair = self.health.record().repair;
+        let Some(repair) = repair.filter(|repair| repair.step == RepairStep::SwitchStore) else {
+            return Ok(());
+        };
+
+        // Moving the replacement is the last step.
+        if replacement::exists(&self.member_directory)? {
+            log_repair_start(&repair.reason, &self.quarantine_name());
+            self.quarantine_store(&["snapshot", "store"])?;
+            replacement::move_into_place(&self.member_directory)?;
+        }
+        let repair = Repair { step: RepairStep::CatchUp, ..repair };
+        self.health.update(|record| record.repair = Some(repair))
     }
 
     /// Commits to [`Action::Replace`]. [`Storage::open`] then moves the files.

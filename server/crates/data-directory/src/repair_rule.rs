@@ -6,7 +6,7 @@
 //!   ▲  ▲                      │                          │ │ │ ▲
 //!   │  └──────────────────────┴── verification passes ───┘ │ │ │ Wait: no replacement
 //!   │                                                      │ └─┘ is certain
-//!   └───────── PurgeLog, RebuildStore, RefillLog, Replace ─┘
+//!   └──────────────────── a repair ────────────────────────┘
 //! ```
 //!
 //! [`State::after`] has the transitions, and [`decide`] chooses the action. While a member catches
@@ -141,6 +141,17 @@ pub fn can_spare(member: u64, voters: &[u64], available: &[u64]) -> bool {
     others.filter(|id| available.contains(id)).count() >= needed
 }
 
+/// A snapshot of the leader's store, which a member fetches while it keeps using its own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// The member can fetch one, but has not yet.
+    Missing,
+    /// The member does not run, or has no space for a second store.
+    Unavailable,
+    /// The member has received and verified one.
+    Verified,
+}
+
 /// The facts that decide a repair.
 #[derive(Clone, Copy, Debug)]
 pub struct Situation {
@@ -162,6 +173,8 @@ pub struct Situation {
     pub lacks_space: bool,
     /// Set once the member has found that its own files cannot replace the damaged ones.
     pub lacks_local_copy: bool,
+    /// Whether the member has a replacement for its store.
+    pub replacement: Replacement,
     /// The leader, if another member has reported one.
     pub leader: Option<Leader>,
 }
@@ -181,6 +194,10 @@ pub enum Action {
     RebuildStore,
     /// Keep what is left of the log, and receive the lost entries from a leader.
     RefillLog,
+    /// Keep running, and fetch a [`Replacement`] from the leader.
+    FetchStore,
+    /// Quarantine the store, and continue with the replacement and the member's own log.
+    SwitchStore,
     /// Quarantine the damaged files, and receive the data from the leader.
     Replace,
     /// Keep all files, and try again later.
@@ -230,6 +247,8 @@ pub fn decide(state: State, situation: &Situation) -> Action {
         State::Damaged => {}
     }
 
+    let can_keep_log = kind == CorruptionKind::Store && matches!(log, LogCondition::EndsAt(_));
+    let replacement = if can_keep_log { situation.replacement } else { Replacement::Unavailable };
     match (kind, log) {
         _ if situation.has_wrong_values && is_running => Action::Stop,
         _ if situation.is_rate_limited => Action::Wait(Obstacle::FailingDisk),
@@ -243,6 +262,8 @@ pub fn decide(state: State, situation: &Situation) -> Action {
                 Action::PurgeLog
             }
         }
+        // A running member first checks that the others can do without it during its restart.
+        _ if replacement == Replacement::Verified && !is_running => Action::SwitchStore,
         // A running single member serves what it can read, and might not start again.
         (CorruptionKind::Store, LogCondition::EndsAt(_))
             if !has_peers && !is_running && !lacks_local_copy =>
@@ -252,7 +273,11 @@ pub fn decide(state: State, situation: &Situation) -> Action {
         _ if !has_peers => Action::Wait(Obstacle::NoPeers),
         _ if situation.is_needed && !situation.has_wrong_values => Action::Wait(Obstacle::Needed),
         _ => match situation.leader.map(|leader| leader.check_replaces(log)) {
-            Some(Ok(())) => Action::Replace,
+            Some(Ok(())) => match replacement {
+                Replacement::Missing => Action::FetchStore,
+                Replacement::Verified => Action::SwitchStore,
+                Replacement::Unavailable => Action::Replace,
+            },
             Some(Err(obstacle)) => Action::Wait(obstacle),
             None => Action::Wait(Obstacle::NoLeader),
         },
@@ -263,7 +288,10 @@ pub fn decide(state: State, situation: &Situation) -> Action {
 mod tests {
     use metastore_proto::{LogIndex, Term};
 
-    use super::Action::{PurgeLog, RebuildStore, RefillLog, Replace, Run, Stop, Verify, Wait};
+    use super::Action::{
+        FetchStore, PurgeLog, RebuildStore, RefillLog, Replace, Run, Stop, SwitchStore, Verify,
+        Wait,
+    };
     use super::CorruptionKind::{Hash, Log, Store};
     use super::LogCondition::{EndsAt, Incomplete, Unknown};
     use super::Observation::{HashDiffers, ReadFailed, VerificationFailed, VerificationPassed};
@@ -284,6 +312,7 @@ mod tests {
         is_rate_limited: false,
         lacks_space: false,
         lacks_local_copy: false,
+        replacement: Replacement::Unavailable,
         leader: None,
     };
 
@@ -362,6 +391,27 @@ mod tests {
             (Situation { log: Unknown, ..single }, Wait(NoPeers)),
             (Situation { kind: Hash, ..single }, Wait(NoPeers)),
             (Situation { is_rate_limited: true, ..led }, Wait(FailingDisk)),
+        ] {
+            assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
+        }
+    }
+
+    #[test]
+    fn a_running_member_gets_its_replacement_before_it_gives_up_its_store() {
+        let running = Situation { is_running: true, leader: Some(LEADER), ..BASE };
+        let missing = Situation { replacement: Replacement::Missing, ..running };
+        let verified = Situation { replacement: Replacement::Verified, ..running };
+        let stopped = Situation { is_running: false, leader: None, ..verified };
+        for (situation, action) in [
+            (missing, FetchStore),
+            (Situation { leader: None, ..missing }, Wait(NoLeader)),
+            (Situation { log: Unknown, ..missing }, Replace),
+            (running, Replace),
+            (verified, SwitchStore),
+            (Situation { is_needed: true, ..verified }, Wait(Needed)),
+            (stopped, SwitchStore),
+            (Situation { log: Incomplete, ..stopped }, Wait(NoLeader)),
+            (Situation { kind: Hash, ..stopped }, Wait(NoLeader)),
         ] {
             assert_eq!(decide(Damaged, &situation), action, "{situation:?}");
         }

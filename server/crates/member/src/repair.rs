@@ -6,18 +6,20 @@
 //!
 //! A member that fails to start or continue because of a read also enters at `prepare_restart`.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use metastore_consensus::StorageHealth;
+use metastore_consensus::state_machine::StateMachine as _;
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::health::{Corruption, CorruptionKind, Restart};
 use metastore_data_directory::identity::SeedMember;
 use metastore_data_directory::repair::{PendingRepair, RepairError, Storage};
 use metastore_data_directory::repair_rule::{
-    Action, Leader, Obstacle, RepairSource, Situation, State, can_spare, decide,
+    Action, Leader, Obstacle, RepairSource, Replacement, Situation, State, can_spare, decide,
 };
 use metastore_proto::MemberId;
 use metastore_proto::storage_status::is_intact;
@@ -52,12 +54,13 @@ pub(crate) enum SourceScrub {
 }
 
 /// Resolves when the member should restart to repair itself. Meanwhile, it verifies suspect
-/// storage, and transfers its leadership if the store fails that verification.
+/// storage, transfers its leadership if the store fails that verification, and fetches a
+/// replacement for the store.
 pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     let replication = &member.replication;
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
-    let mut logged = None;
+    let (mut logged, mut replacement) = (None, Replacement::Missing);
     while replication.sleep(POLL_INTERVAL).await {
         member.record_peers();
         if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
@@ -65,6 +68,9 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             let _ = member.scrub(ScrubRate::Urgent).await;
         }
         let Some(Corruption { kind, state, .. }) = member.health.corruption() else {
+            if std::mem::replace(&mut replacement, Replacement::Missing) == Replacement::Verified {
+                member.remove_replacement().await;
+            }
             continue;
         };
 
@@ -76,6 +82,7 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
         let mut situation = Situation {
             is_running: true,
             lacks_space: member.lacks_space_for_purge(),
+            replacement,
             ..member.health.situation(kind, log)
         };
         if decide(state, &situation) == Action::Wait(Obstacle::NoLeader) {
@@ -88,15 +95,19 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             tracing::warn!(advice = obstacle.advice(), "postponing the storage repair");
         }
 
+        let retry_delay = RETRY_ELECTION_TIMEOUTS * replication.election_timeout();
         let delay = match action {
             Action::Wait(Obstacle::UnverifiedLeader) => POLL_INTERVAL,
-            Action::Run | Action::Verify | Action::Wait(_) => {
-                RETRY_ELECTION_TIMEOUTS * replication.election_timeout()
+            Action::FetchStore => {
+                replacement = member.fetch_replacement().await;
+                if replacement == Replacement::Missing { retry_delay } else { Duration::ZERO }
             }
+            Action::Run | Action::Verify | Action::Wait(_) => retry_delay,
             Action::Stop
             | Action::PurgeLog
             | Action::RebuildStore
             | Action::RefillLog
+            | Action::SwitchStore
             | Action::Replace => return,
         };
         replication.sleep(delay).await;
@@ -244,6 +255,51 @@ impl Member {
         let copied = if reader.engine().is_persistent() { None } else { reader.size().ok() };
         let needed = HEADROOM_BYTES + copied.map_or(0, |size| size.physical_bytes);
         self.disk_space().is_some_and(|space| space.free < needed)
+    }
+
+    /// Fetches a snapshot from the leader, and verifies it.
+    async fn fetch_replacement(&self) -> Replacement {
+        tracing::info!("fetching a replacement for the damaged store from the leader");
+        let Err(error) = self.try_fetch_replacement().await else {
+            return Replacement::Verified;
+        };
+
+        self.remove_replacement().await;
+        tracing::warn!(%error, "cannot fetch a replacement for the damaged store");
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Replacement::Unavailable,
+            _ => Replacement::Missing,
+        }
+    }
+
+    async fn try_fetch_replacement(&self) -> io::Result<()> {
+        let replication = &self.replication;
+        let leader = replication.leader().filter(|id| *id != replication.member_id);
+        let leader = leader.ok_or_else(|| io::Error::other("no other member is the leader"))?;
+        let free = self.disk_space().map_or(u64::MAX, |space| space.free);
+        let bytes_max = free.saturating_sub(HEADROOM_BYTES);
+        if bytes_max == 0 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+
+        let state_machine = Arc::clone(&self.state_machine);
+        let directory =
+            state_machine.engines().replacement_directory().map_err(io::Error::other)?;
+        let applied = replication.consensus.fetch_snapshot(leader, &directory, bytes_max).await?;
+
+        let verify = move || {
+            state_machine.verify_snapshot(&directory, &applied).map_err(io::Error::other)?;
+            state_machine.engines().complete_replacement(&applied).map_err(io::Error::other)
+        };
+        tokio::task::spawn_blocking(verify).await?
+    }
+
+    async fn remove_replacement(&self) {
+        let state_machine = Arc::clone(&self.state_machine);
+        let remove = move || state_machine.engines().remove_replacement();
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+            tracing::warn!(%error, "cannot remove the unused replacement of the store");
+        }
     }
 
     /// Whether a member responds, and reports neither corruption nor a repair. Its `/readyz` and

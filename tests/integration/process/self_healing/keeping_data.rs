@@ -3,6 +3,8 @@
 use std::os::unix::fs::PermissionsExt;
 
 use metastore_data_directory::health::{CorruptionKind, Health, Restart};
+use metastore_tests::cluster::ClusterOptions;
+use metastore_tests::relay::{Direction, Link};
 
 use super::*;
 use crate::support::member_id;
@@ -396,6 +398,96 @@ async fn a_running_member_keeps_its_files_while_the_quorum_needs_it() {
         cluster.members[down].respawn();
         wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
         assert_heals(&cluster.members[follower], "the third member is back").await;
+    })
+    .await;
+}
+
+/// Returns a cluster with a slow link to its leader, that leader, and a follower that is in the
+/// middle of fetching a replacement for its store.
+async fn cluster_that_is_fetching(size: usize) -> (Cluster, usize, usize) {
+    let flags = [NO_HASH_CHECK.to_owned()].to_vec();
+    let options = ClusterOptions::new(Binary::MetaStore);
+    let options = ClusterOptions { flags, link: Some(Link::default()), ..options };
+    let cluster = Cluster::start_with_options(options, size).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % size;
+    fill(&cluster.members[leader]).await;
+    let mut ballast = vec![0; 1 << 20];
+    StdRng::seed_from_u64(2).fill(&mut ballast[..]);
+    cluster.members[follower].client().put("ballast", ballast).await.unwrap();
+
+    let responses = Direction { bytes_per_second: Some(20_000), ..Direction::default() };
+    cluster.relays[leader].set(Link { responses, ..Link::default() });
+    damage_running_store(&cluster.members[follower]).await;
+    let replacement = cluster.members[follower].data_dir().join("member/replacement");
+    eventually("the transfer begins", TIMEOUT, || async {
+        files(&replacement, "").pop().map(drop).ok_or_else(String::new)
+    })
+    .await;
+    (cluster, leader, follower)
+}
+
+/// With two members, every write needs the damaged one.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_acknowledges_writes_while_it_fetches_its_replacement() {
+    with_test_timeout(async {
+        let (cluster, leader, follower) = cluster_that_is_fetching(2).await;
+        let member = &cluster.members[follower];
+        cluster.members[leader].client().put("during", "the transfer").await.unwrap();
+        assert_nothing_is_quarantined(member);
+
+        cluster.relays[leader].set(Link::default());
+        wait_for_log(member, &["finished storage repair"]).await;
+        assert_heals(member, "fetched").await;
+        assert!(member.client().get("during").await.unwrap().0.is_some());
+        cluster.assert_equal_hashes().await;
+
+        let directory = member.data_dir().join("member");
+        assert!(directory.join("damaged-1/store").is_dir());
+        assert!(!directory.join("raft/damaged-1").exists(), "the log was quarantined");
+        assert!(!directory.join("replacement").exists());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
+    with_test_timeout(async {
+        let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
+        cluster.members[leader].kill();
+        cluster.relays[leader].set(Link { refuses_connections: true, ..Link::default() });
+        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
+        let third = cluster.members[3 - leader - follower].client();
+        eventually("the other two accept a write", TIMEOUT, || async {
+            third.put("after", "the crash").await.map_err(|error| error.to_string())
+        })
+        .await;
+        assert_nothing_is_quarantined(&cluster.members[follower]);
+
+        cluster.relays[leader].set(Link::default());
+        cluster.members[leader].respawn();
+        wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
+        assert_heals(&cluster.members[follower], "the third member is back").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_interrupted_switch_to_the_replacement_resumes() {
+    with_test_timeout(async {
+        let (mut cluster, leader, follower) = cluster_that_is_fetching(2).await;
+        // A directory in the store's way stops the switch after the snapshot has been moved.
+        let obstacle = cluster.members[follower].data_dir().join("member/damaged-1/store");
+        fs::create_dir_all(&obstacle).unwrap();
+        cluster.relays[leader].set(Link::default());
+        let member = &mut cluster.members[follower];
+        assert_exits_with(member, "already exists").await;
+
+        fs::remove_dir(obstacle).unwrap();
+        member.respawn();
+        assert_heals(member, "switch resumed").await;
+        assert_eq!(member.metric(REPAIRS), 1.0);
+        assert!(!member.data_dir().join("member/raft/damaged-1").exists());
     })
     .await;
 }

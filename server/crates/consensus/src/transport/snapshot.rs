@@ -15,19 +15,20 @@ use metastore_proto::peer;
 use openraft::errors::{StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
 use openraft::storage::{Snapshot, SnapshotMeta};
-use openraft::type_config::alias::SnapshotOf;
+use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use tokio::sync::{Mutex, Notify};
 
 use super::dialer::Connection;
+use super::frame::FrameWriter;
 use super::peers::PeerLink;
-use crate::apply::RaftNode;
+use crate::apply::{RaftNode, to_openraft_snapshot};
 use crate::counters::Counters;
 use crate::raft_types::{
     RaftVote, TypeConfig, encode_membership, log_id_from_message, log_id_to_message, position,
     stored_membership_from_message, stored_membership_to_message, vote_from_message,
     vote_to_message,
 };
-use crate::recovery::RecoveryGate;
+use crate::recovery::{RecoveryGate, StorageHealth};
 use crate::runtime::run_blocking;
 use crate::state_machine::{AppliedState, SnapshotFiles, StateMachine, StateMachineError};
 
@@ -84,20 +85,39 @@ pub(crate) async fn send(
     Ok(SnapshotResponse::new(receiver_vote))
 }
 
-async fn transfer(
+/// Fetches a new snapshot from a peer into the empty `directory`, without installing it.
+pub(crate) async fn fetch(
     link: &PeerLink,
-    connection: Connection,
-    vote: RaftVote,
-    snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
-) -> io::Result<RaftVote> {
-    let Connection { mut reader, mut writer } = connection;
-    // Holding `snapshot` pins its files until this function returns.
+    directory: &Path,
+    bytes_max: u64,
+) -> io::Result<AppliedState> {
+    let dialed = link.dialer.dial(link.member, peer::Channel::SnapshotFetch).await;
+    let mut connection = dialed.map_err(io::Error::other)?;
+    let start = receive_start(&mut connection).await?;
+
+    let bytes = start.files.iter().fold(0u64, |sum, file| sum.saturating_add(file.size));
+    if bytes > bytes_max {
+        let message = format!("the snapshot has {bytes} bytes, and there is space for {bytes_max}");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, message));
+    }
+
+    let applied = applied_state(&snapshot_meta(&start));
+    receive_files(&mut connection, directory, start.files).await?;
+    Ok(applied)
+}
+
+async fn send_files(
+    health: &dyn StorageHealth,
+    writer: &mut FrameWriter,
+    vote: Option<&RaftVote>,
+    snapshot: &SnapshotOf<TypeConfig, SnapshotFiles>,
+) -> io::Result<()> {
     let directory = snapshot.snapshot.directory.clone();
     let path = directory.clone();
-    let request_scrub = |_: &io::Error| link.dialer.health.request_scrub();
+    let request_scrub = |_: &io::Error| health.request_scrub();
     let files = run_blocking(move || list_files(&path)).await.inspect_err(request_scrub)?;
     writer.put(&frame(peer::snapshot_frame::Frame::Start(peer::SnapshotStart {
-        vote: Some(vote_to_message(&vote)),
+        vote: vote.map(vote_to_message),
         position: snapshot.meta.last_log_id.map(log_id_to_message),
         membership: Some(stored_membership_to_message(&snapshot.meta.last_membership)),
         files: files
@@ -135,7 +155,18 @@ async fn transfer(
         checksums.push(checksum);
     }
     writer.put(&frame(peer::snapshot_frame::Frame::End(peer::SnapshotEnd { checksums })));
-    writer.flush_within(PROGRESS_TIMEOUT).await?;
+    writer.flush_within(PROGRESS_TIMEOUT).await
+}
+
+async fn transfer(
+    link: &PeerLink,
+    connection: Connection,
+    vote: RaftVote,
+    snapshot: SnapshotOf<TypeConfig, SnapshotFiles>,
+) -> io::Result<RaftVote> {
+    let Connection { mut reader, mut writer } = connection;
+    // Holding `snapshot` pins its files until this function returns.
+    send_files(&*link.dialer.health, &mut writer, Some(&vote), &snapshot).await?;
 
     loop {
         let response: peer::SnapshotResponse = reader.next_within(PROGRESS_TIMEOUT).await?;
@@ -203,6 +234,53 @@ impl Drop for IncomingDirectory {
 }
 
 impl SnapshotService {
+    /// Builds a snapshot, and sends it to a member that [fetches](fetch) it.
+    pub(crate) async fn serve_fetch(
+        &self,
+        receiver: u64,
+        connection: Connection,
+        health: &dyn StorageHealth,
+    ) {
+        let counters = self.counters.peer(receiver);
+        let metrics_guard = counters.snapshots_sent.start();
+        let peer = format!("{receiver:x}");
+        match self.build_and_send(connection, health).await {
+            Ok(()) => {
+                metrics_guard.succeed();
+                tracing::info!("remote-peer-id" = peer, "sent database snapshot");
+            }
+            Err(error) => tracing::warn!(peer, %error, "cannot send a snapshot"),
+        }
+    }
+
+    async fn build_and_send(
+        &self,
+        connection: Connection,
+        health: &dyn StorageHealth,
+    ) -> io::Result<()> {
+        let Connection { mut reader, mut writer } = connection;
+        if health.is_store_corrupt() {
+            return Err(io::Error::other("the store of this member is corrupt"));
+        }
+
+        // The receiver may have purged its log beyond the current snapshot.
+        let state_machine = self.state_machine.clone();
+        let build = move || state_machine.build_snapshot().map_err(io::Error::other);
+        let mut building = std::pin::pin!(run_blocking(build));
+        let files = loop {
+            if let Ok(built) = tokio::time::timeout(KEEPALIVE_INTERVAL, &mut building).await {
+                break built?;
+            }
+            writer.put(&peer::SnapshotFrame::default());
+            writer.flush_within(PROGRESS_TIMEOUT).await?;
+        };
+        send_files(health, &mut writer, None, &to_openraft_snapshot(files)?).await?;
+
+        // Closing with unread keepalives would reset the connection, and discard data in flight.
+        while reader.next_within::<peer::SnapshotResponse>(PROGRESS_TIMEOUT).await.is_ok() {}
+        Ok(())
+    }
+
     /// Receives one snapshot and installs it.
     pub(crate) async fn serve(&self, sender: u64, mut connection: Connection) {
         let counters = self.counters.peer(sender);
@@ -281,101 +359,106 @@ impl SnapshotService {
         &self,
         connection: &mut Connection,
     ) -> io::Result<(RaftVote, SnapshotOf<TypeConfig, SnapshotFiles>, IncomingDirectory)> {
-        let first: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
-        let Some(peer::snapshot_frame::Frame::Start(start)) = first.frame else {
-            return Err(io::Error::other("missing SnapshotStart frame"));
-        };
-        if start.files.len() > FILES_MAX {
-            return Err(io::Error::other("too many files"));
-        }
+        let start = receive_start(connection).await?;
         let vote = vote_from_message(
             start.vote.ok_or_else(|| io::Error::other("SnapshotStart lacks the vote field"))?,
         );
-        let meta = SnapshotMeta {
-            last_log_id: start.position.map(log_id_from_message),
-            last_membership: start
-                .membership
-                .map(stored_membership_from_message)
-                .unwrap_or_default(),
-        };
+        let meta = snapshot_meta(&start);
         let state_machine = self.state_machine.clone();
         let directory =
             run_blocking(move || state_machine.incoming_directory().map_err(io::Error::other))
                 .await?;
         let incoming = IncomingDirectory(directory.clone());
-        self.receive_files(connection, &directory, start.files).await?;
+        receive_files(connection, &directory, start.files).await?;
         self.counters.snapshots_received.fetch_add(1, Ordering::Relaxed);
-        let snapshot = Snapshot {
-            snapshot: SnapshotFiles {
-                applied: AppliedState {
-                    position: meta.last_log_id.map(position),
-                    membership: encode_membership(&meta.last_membership),
-                },
-                directory: directory.into(),
-            },
-            meta,
-        };
-        Ok((vote, snapshot, incoming))
+        let files = SnapshotFiles { applied: applied_state(&meta), directory: directory.into() };
+        Ok((vote, Snapshot { snapshot: files, meta }, incoming))
     }
+}
 
-    async fn receive_files(
-        &self,
-        connection: &mut Connection,
-        directory: &Path,
-        files: Vec<peer::SnapshotFile>,
-    ) -> io::Result<()> {
-        let mut checksums = Vec::with_capacity(files.len());
-        for expected in files {
-            let path = directory.join(validate_file_name(&expected.name)?);
-            let mut file = run_blocking(move || File::create_new(path)).await?;
-            let mut remaining = expected.size;
-            let mut unsynced_bytes = 0;
-            let mut checksum = 0;
-            while remaining > 0 {
-                let data = self.next_chunk(connection).await?;
-                if data.len() as u64 > remaining {
-                    return Err(io::Error::other("a file is longer than announced"));
-                }
-                remaining -= data.len() as u64;
-                checksum = crc32c::crc32c_append(checksum, &data);
-                unsynced_bytes += data.len();
-                let needs_sync = unsynced_bytes >= SYNC_BYTES;
-                if needs_sync {
-                    unsynced_bytes = 0;
-                }
-                file = run_blocking(move || {
-                    file.write_all(&data)?;
-                    if needs_sync {
-                        file.sync_data()?;
-                    }
-                    Ok(file)
-                })
-                .await?;
-            }
-            run_blocking(move || file.sync_all()).await?;
-            // Keepalive: the sender may already be waiting for the result. If it disconnected, the next read fails.
-            let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
-            checksums.push(checksum);
-        }
-        let last: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
-        let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
-            return Err(io::Error::other("missing SnapshotEnd frame"));
-        };
-        if end.checksums != checksums {
-            return Err(io::Error::other("checksum mismatch in a received file"));
-        }
-        let directory = directory.to_owned();
-        run_blocking(move || File::open(directory)?.sync_all()).await
-    }
-
-    async fn next_chunk(&self, connection: &mut Connection) -> io::Result<Bytes> {
+async fn receive_start(connection: &mut Connection) -> io::Result<peer::SnapshotStart> {
+    loop {
         let next: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
-        match next.frame {
-            Some(peer::snapshot_frame::Frame::Chunk(chunk)) if !chunk.data.is_empty() => {
-                Ok(chunk.data)
+        return match next.frame {
+            None => continue,
+            Some(peer::snapshot_frame::Frame::Start(start)) if start.files.len() <= FILES_MAX => {
+                Ok(start)
             }
-            _ => Err(io::Error::other("a file is truncated")),
+            Some(peer::snapshot_frame::Frame::Start(_)) => Err(io::Error::other("too many files")),
+            Some(_) => Err(io::Error::other("missing SnapshotStart frame")),
+        };
+    }
+}
+
+fn snapshot_meta(start: &peer::SnapshotStart) -> SnapshotMetaOf<TypeConfig> {
+    let membership = start.membership.clone().map(stored_membership_from_message);
+    SnapshotMeta {
+        last_log_id: start.position.map(log_id_from_message),
+        last_membership: membership.unwrap_or_default(),
+    }
+}
+
+fn applied_state(meta: &SnapshotMetaOf<TypeConfig>) -> AppliedState {
+    AppliedState {
+        position: meta.last_log_id.map(position),
+        membership: encode_membership(&meta.last_membership),
+    }
+}
+
+async fn receive_files(
+    connection: &mut Connection,
+    directory: &Path,
+    files: Vec<peer::SnapshotFile>,
+) -> io::Result<()> {
+    let mut checksums = Vec::with_capacity(files.len());
+    for expected in files {
+        let path = directory.join(validate_file_name(&expected.name)?);
+        let mut file = run_blocking(move || File::create_new(path)).await?;
+        let mut remaining = expected.size;
+        let mut unsynced_bytes = 0;
+        let mut checksum = 0;
+        while remaining > 0 {
+            let data = next_chunk(connection).await?;
+            if data.len() as u64 > remaining {
+                return Err(io::Error::other("a file is longer than announced"));
+            }
+            remaining -= data.len() as u64;
+            checksum = crc32c::crc32c_append(checksum, &data);
+            unsynced_bytes += data.len();
+            let needs_sync = unsynced_bytes >= SYNC_BYTES;
+            if needs_sync {
+                unsynced_bytes = 0;
+            }
+            file = run_blocking(move || {
+                file.write_all(&data)?;
+                if needs_sync {
+                    file.sync_data()?;
+                }
+                Ok(file)
+            })
+            .await?;
         }
+        run_blocking(move || file.sync_all()).await?;
+        // Keepalive: the sender may already be waiting for the result. If it disconnected, the next read fails.
+        let _ = respond(connection, peer::snapshot_response::Result::Working(true)).await;
+        checksums.push(checksum);
+    }
+    let last: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
+    let Some(peer::snapshot_frame::Frame::End(end)) = last.frame else {
+        return Err(io::Error::other("missing SnapshotEnd frame"));
+    };
+    if end.checksums != checksums {
+        return Err(io::Error::other("checksum mismatch in a received file"));
+    }
+    let directory = directory.to_owned();
+    run_blocking(move || File::open(directory)?.sync_all()).await
+}
+
+async fn next_chunk(connection: &mut Connection) -> io::Result<Bytes> {
+    let next: peer::SnapshotFrame = connection.reader.next_within(PROGRESS_TIMEOUT).await?;
+    match next.frame {
+        Some(peer::snapshot_frame::Frame::Chunk(chunk)) if !chunk.data.is_empty() => Ok(chunk.data),
+        _ => Err(io::Error::other("a file is truncated")),
     }
 }
 
