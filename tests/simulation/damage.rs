@@ -370,24 +370,33 @@ pub(crate) fn damage_with_faults(seed: u64, victims: Victims) -> Result<String, 
 }
 
 /// One read fails on each of the two members that have the newest writes. The third, which lacks
-/// these writes, then returns.
+/// these writes, then returns. The reads are first those of clients, then those of a transaction.
 pub(crate) fn read_errors_while_a_member_lags(seed: u64) -> Result<String, String> {
     let mut simulation = Simulation::new(seed, IDEAL);
-    let leader = simulation.wait_for_leader()?;
-    let (follower, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    simulation.member(lagging).crash(Crash::Killed);
-    simulation.wait_for_writes(PROGRESS_WRITES)?;
+    for fails_apply in [false, true] {
+        let leader = simulation.wait_for_leader()?;
+        let (follower, lagging) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+        simulation.member(lagging).crash(Crash::Killed);
+        simulation.wait_for_writes(PROGRESS_WRITES)?;
 
-    let failing_applies = simulation.members[&leader].environment.failing_applies.clone();
-    failing_applies.lock().extend([leader, follower]);
-    simulation.step_until("the leader's read has failed", |_| {
-        !failing_applies.lock().contains(&leader)
-    })?;
-    simulation.handle_event(Event::Start { member: lagging });
+        let failing_applies = simulation.members[&leader].environment.failing_applies.clone();
+        if fails_apply {
+            failing_applies.lock().extend([leader, follower]);
+            simulation.step_until("the leader's read has failed", |_| {
+                !failing_applies.lock().contains(&leader)
+            })?;
+        } else {
+            for id in [leader, follower] {
+                simulation.members[&id].health.report(CorruptionKind::Store, READ_ERROR);
+            }
+            simulation.step_for(SETTLING_TICKS)?;
+        }
+        simulation.handle_event(Event::Start { member: lagging });
 
-    simulation.step_until("both reads have failed", |_| failing_applies.lock().is_empty())?;
-    simulation.wait_for_writes(PROGRESS_WRITES)?;
-    simulation.wait_until_healthy()?;
+        simulation.step_until("both reads have failed", |_| failing_applies.lock().is_empty())?;
+        simulation.wait_for_writes(PROGRESS_WRITES)?;
+        simulation.wait_until_healthy()?;
+    }
     simulation.stop_and_check()
 }
 
