@@ -48,7 +48,10 @@ async fn put_loop(endpoint: String, stop: Arc<AtomicBool>) -> (usize, Vec<Status
 }
 
 /// A member drains in-flight requests before it exits, and open watches do not delay its shutdown.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+///
+/// With several threads, hyper's client can lose a request that is queued while its connection
+/// closes (hyper issue 4122).
+#[tokio::test]
 async fn a_rolling_restart_drops_no_requests() {
     const CLIENTS: usize = 8;
     const RESTART_INTERVAL: Duration = Duration::from_secs(1);
