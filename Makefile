@@ -72,12 +72,12 @@ format-fixtures: ## regenerate the on-disk compatibility fixtures; only after a 
 
 .PHONY: test
 test: ## run the quick tests that need no external tools; SEED=N overrides the random seeds
-	@$(ENVIRONMENT); $(TEST)
+	@$(ENVIRONMENT); $(TEST) --tests
 
 # The object store and upgrade tests are only compiled: `make e2e SUITE=object-stores` and `make e2e SUITE=upgrade` run them.
 .PHONY: test-all
-test-all: test ## also run the slow tests, and those that need etcd, clients in other languages, a browser or Helm
-	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip take_screenshots; $(TEST) --test object_stores
+test-all: test ## also run the doctests, the slow tests, and those that need etcd, clients in other languages, a browser or Helm
+	@$(ENVIRONMENT); tests/tools/install-all.sh >/dev/null; $(TEST) --doc; $(TEST) --tests -- --ignored --skip upgrade:: --skip explore --skip take_screenshots; $(TEST) --test object_stores
 
 .PHONY: soak
 soak: ## run all tests repeatedly, with a fresh seed in each round: ROUNDS=20
