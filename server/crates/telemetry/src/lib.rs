@@ -2,6 +2,7 @@
 //!
 //! This crate defines their names and formats. The values come from the other crates.
 
+pub mod audit;
 #[cfg(feature = "profiles")]
 pub mod heap_profile;
 #[cfg(target_os = "linux")]

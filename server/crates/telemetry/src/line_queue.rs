@@ -7,8 +7,9 @@ use std::{io, thread};
 
 use parking_lot::{Condvar, Mutex};
 
-/// Further lines are dropped while this many bytes are queued.
+/// Further lines are dropped while this many bytes of their kind are queued.
 const QUEUED_BYTES_MAX: usize = 1 << 20;
+const BULK_BYTES_MAX: usize = 8 << 20;
 /// How long a caller waits for its line, so that a crash right afterwards does not lose it.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(20);
 /// After a write has timed out, callers do not wait for this long.
@@ -36,11 +37,34 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    items: VecDeque<Item>,
+    /// Each with whether it is a bulk line.
+    items: VecDeque<(Item, bool)>,
     bytes: usize,
+    bulk_bytes: usize,
     queued_count: u64,
     written_count: u64,
     timed_out_at: Option<Instant>,
+}
+
+impl State {
+    fn bytes_mut(&mut self, is_bulk: bool) -> &mut usize {
+        if is_bulk { &mut self.bulk_bytes } else { &mut self.bytes }
+    }
+
+    /// Queues a line, or counts it as dropped and returns false.
+    fn push(&mut self, line: String, is_bulk: bool) -> bool {
+        let bytes_max = if is_bulk { BULK_BYTES_MAX } else { QUEUED_BYTES_MAX };
+        let fits = *self.bytes_mut(is_bulk) < bytes_max;
+        if let (false, Some((Item::Dropped(count), _))) = (fits, self.items.back_mut()) {
+            *count += 1;
+            return false;
+        }
+
+        *self.bytes_mut(is_bulk) += if fits { line.len() } else { 0 };
+        self.items.push_back((if fits { Item::Line(line) } else { Item::Dropped(1) }, is_bulk));
+        self.queued_count += 1;
+        fits
+    }
 }
 
 impl LineQueue {
@@ -65,15 +89,7 @@ impl LineQueue {
     /// Returns false if the queue is full, and the line was dropped.
     pub fn push(&self, line: String) -> bool {
         let mut state = self.0.state.lock();
-        let fits = state.bytes < QUEUED_BYTES_MAX;
-        if let (false, Some(Item::Dropped(count))) = (fits, state.items.back_mut()) {
-            *count += 1;
-            return false;
-        }
-
-        state.bytes += if fits { line.len() } else { 0 };
-        state.items.push_back(if fits { Item::Line(line) } else { Item::Dropped(1) });
-        state.queued_count += 1;
+        let fits = state.push(line, false);
         self.0.queued.notify_one();
 
         let now = Instant::now();
@@ -81,10 +97,18 @@ impl LineQueue {
             .timed_out_at
             .is_some_and(|at| now - at < BACKOFF || state.written_count + 1 < state.queued_count);
         drop(state);
-        if !is_slow {
+        if fits && !is_slow {
             let is_written = self.flush(now + WRITE_TIMEOUT);
             self.0.state.lock().timed_out_at = (!is_written).then_some(now);
         }
+        fits
+    }
+
+    /// Like [`LineQueue::push`] for lines that come with every request: it never waits, and these
+    /// lines cannot take the space of the others.
+    pub fn push_bulk(&self, line: String) -> bool {
+        let fits = self.0.state.lock().push(line, true);
+        self.0.queued.notify_one();
         fits
     }
 
@@ -101,9 +125,9 @@ impl Shared {
     fn next_item(&self) -> Item {
         let mut state = self.state.lock();
         self.queued.wait_while(&mut state, |state| state.items.is_empty());
-        let item = state.items.pop_front().expect("the queue is not empty");
+        let (item, is_bulk) = state.items.pop_front().expect("the queue is not empty");
         if let Item::Line(line) = &item {
-            state.bytes -= line.len();
+            *state.bytes_mut(is_bulk) -= line.len();
         }
         item
     }

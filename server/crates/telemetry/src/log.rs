@@ -175,6 +175,13 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
     }
 }
 
+/// Queues an audit line, which is always JSON. Returns false if an output dropped it.
+pub(crate) fn record_audit(caller: &str, fields: &[(&str, Value)]) -> bool {
+    let line = format_line(Format::Json, SystemTime::now(), Level::Info, caller, "audit", fields);
+    let outputs = SINK.get().into_iter().flat_map(|sink| &sink.outputs);
+    outputs.filter(|output| !output.push_bulk(line.clone())).count() == 0
+}
+
 /// Writes to standard error, ignoring errors such as a closed pipe.
 pub fn write_stderr(text: &str) {
     let _ = std::io::stderr().lock().write_all(text.as_bytes());
