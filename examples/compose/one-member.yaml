@@ -8,9 +8,6 @@ services:
       - --data-dir=/var/lib/etcd
       - --listen-client-urls=http://0.0.0.0:2379
       - --advertise-client-urls=http://metastore:2379
-      # Keeps other websites in your browser from reading and deleting keys.
-      - --cors=http://localhost:2379
-      - --host-whitelist=localhost,127.0.0.1,metastore
     ports: ["127.0.0.1:2379:2379"]
     volumes: [data:/var/lib/etcd]
     healthcheck:

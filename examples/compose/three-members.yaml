@@ -7,9 +7,6 @@ x-member: &member
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
     ETCD_INITIAL_CLUSTER: a=http://a:2380,b=http://b:2380,c=http://c:2380
-    # Keeps other websites in your browser from reading and deleting keys.
-    ETCD_CORS: http://localhost:2379
-    ETCD_HOST_WHITELIST: localhost,127.0.0.1,a,b,c
   healthcheck:
     test: [CMD, etcdctl, endpoint, health]
     interval: 5s

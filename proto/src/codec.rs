@@ -1,6 +1,7 @@
 //! The protobuf codec of our services.
 
 use std::marker::PhantomData;
+use std::sync::LazyLock;
 
 use prost::Message;
 use tonic::Status;
@@ -12,6 +13,10 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 const BUFFER_BYTES: usize = 512;
 /// The size at which a stream's encode buffer is flushed to HTTP/2.
 const YIELD_BYTES: usize = 32 * 1024;
+
+/// The buffer settings of all our codecs.
+pub static BUFFER_SETTINGS: LazyLock<BufferSettings> =
+    LazyLock::new(|| BufferSettings::new(BUFFER_BYTES, YIELD_BYTES));
 
 /// [`ProstCodec`] with small initial buffers.
 #[derive(Debug)]
@@ -38,7 +43,7 @@ where
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, YIELD_BYTES))
+        ProstCodec::<T, U>::raw_decoder(*BUFFER_SETTINGS)
     }
 }
 
@@ -54,6 +59,6 @@ impl<T: Message, U> Encoder for SmallBufferCodec<T, U> {
     }
 
     fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+        *BUFFER_SETTINGS
     }
 }

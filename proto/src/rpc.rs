@@ -1,6 +1,6 @@
 //! The table of all RPCs that clients may call.
 //!
-//! Metrics, the JSON gateway and the retry policy are derived from it. `server/crates/api/src/methods.rs` adds
+//! Metrics, the JSON gateway and the retry policy are derived from it. `server/crates/api/src/routes.rs` adds
 //! the access rules and handler of each RPC.
 
 /// Which sides of a call are streaming.

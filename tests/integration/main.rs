@@ -4,6 +4,8 @@
 //! `make test-all` runs them. All tests share one binary, because each additional one would link
 //! the whole server again.
 
+mod access;
+mod audit;
 mod auth;
 mod clients;
 mod configuration;

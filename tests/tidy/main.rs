@@ -699,6 +699,15 @@ fn generated_metrics_page_is_up_to_date() {
     );
 }
 
+#[test]
+fn generated_list_of_routes_is_up_to_date() {
+    let page = read(Path::new("SECURITY.md"));
+    let (before, rest) = page.split_once(" by `make fix`. -->\n").expect("the start of the table");
+    let (_, after) = rest.split_once("<!-- End").expect("the end of the table");
+    let table = metastore_api::routes::markdown();
+    check_page("SECURITY.md", &format!("{before} by `make fix`. -->\n\n{table}\n<!-- End{after}"));
+}
+
 fn check_page(path: &str, expected: &str) {
     let path = root().join(path);
     if std::env::var_os("METASTORE_WRITE_PAGES").is_some() {

@@ -10,6 +10,8 @@ warn_skipped() {
 }
 
 cd "$(dirname "${BASH_SOURCE[0]}")"
+source ./common.sh
+ensure_packages jq=jq
 for script in install install-clients install-nginx install-promtool install-strace; do
     "./$script.sh"
 done

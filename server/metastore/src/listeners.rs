@@ -9,6 +9,7 @@ use std::time::Duration;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use metastore_api::http_endpoints::HttpEndpoints;
+use metastore_api::routes::Listener;
 use metastore_grpc::Traffic;
 use metastore_grpc::connection::ClientEndpoint;
 use metastore_member::peers::transport::{PeerSocket, server_tls};
@@ -304,9 +305,13 @@ pub async fn serve_peer_http(
         }
         let http_endpoints = http_endpoints.clone();
         tasks.push_back(tokio::spawn(async move {
-            let service = service_fn(move |request| {
+            let service = service_fn(move |request: http::Request<_>| {
                 let http_endpoints = http_endpoints.clone();
-                async move { Ok::<_, Infallible>(http_endpoints.handle_peer(&request).await) }
+                let request = request.map(drop);
+                async move {
+                    let response = http_endpoints.serve(Listener::Peer, &request).await;
+                    Ok::<_, Infallible>(http_endpoints.with_peer_headers(response))
+                }
             });
             // An error only ends this connection.
             let _ = hyper::server::conn::http1::Builder::new()

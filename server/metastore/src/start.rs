@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metastore_api::http_endpoints::HttpEndpoints;
+use metastore_api::routes::{Flag, Flags};
 use metastore_api::{Services, ServicesOptions};
 use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
@@ -478,7 +479,7 @@ async fn join(
         let _ = events.try_send(PeerEvent::Fatal(message));
     })?;
     tasks::start(&member, assemble::bootstrap_command(&identity));
-    let http_endpoints = HttpEndpoints::new(Arc::clone(&member), config.enable_pprof);
+    let http_endpoints = HttpEndpoints::new(Arc::clone(&member), route_flags(config));
     tokio::spawn(listeners::serve_peer_http(http_endpoints, http_connections));
     Ok(StartedMember {
         member,
@@ -488,25 +489,35 @@ async fn join(
     })
 }
 
+fn route_flags(config: &Config) -> Flags {
+    Flags {
+        gateway: config.enable_grpc_gateway,
+        http_api: config.enable_http_api,
+        ui: config.enable_ui,
+        pprof: config.enable_pprof,
+    }
+}
+
 fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) -> Routes {
     let receive_bytes_max = assemble::receive_bytes_max(config);
     let options = ServicesOptions {
         receive_bytes_max,
         warning_duration: config.warning_unary_request_duration,
         early_progress: config.enable_early_watch_progress,
+        flags: route_flags(config),
+        audit_level: config.audit_level,
     };
     let limits = Limits { receive_bytes_max, request_bytes_max: config.max_request_bytes };
     let services = Services::new(Arc::clone(member), mirror, options);
     let streams_max = config.max_concurrent_streams as usize;
+    let hosts: Vec<_> = config.advertise_client_urls.iter().map(|url| url.host.clone()).collect();
+
     Routes {
-        http_endpoints: HttpEndpoints::new(Arc::clone(member), config.enable_pprof),
-        access: AccessRules::new(&config.cors, &config.host_whitelist),
-        gateway: config
-            .enable_grpc_gateway
-            .then(|| Gateway::new(services.clone(), limits, streams_max)),
-        plain: config.enable_http_api.then(|| PlainApi::new(services.clone(), limits)),
-        ui: (config.enable_ui && config.enable_grpc_gateway)
-            .then_some(Ui { is_read_only: config.ui_read_only }),
+        http_endpoints: HttpEndpoints::new(Arc::clone(member), options.flags),
+        access: AccessRules::new(&config.cors, &config.host_whitelist, &hosts),
+        gateway: Gateway::new(services.clone(), limits, streams_max),
+        plain: PlainApi::new(services.clone(), limits),
+        ui: Ui { is_read_only: config.ui_read_only },
         services,
     }
 }
@@ -533,7 +544,7 @@ fn serve(
     for socket in metrics_sockets {
         socket.serve(&threads)?;
     }
-    if config.enable_ui && config.enable_grpc_gateway {
+    if route_flags(config).enable(Flag::Ui) {
         for socket in
             client_sockets.iter_mut().filter(|socket| socket.endpoint.traffic != Traffic::Grpc)
         {

@@ -96,7 +96,7 @@ run_guide_section a "Start the service"
 on a metastorectl put key backed-up
 expect 200 http_status
 expect 403 http_status --header 'Origin: http://evil.example'
-expect 421 http_status --header 'Host: evil.example'
+expect 421 http_status --header 'Host: evil.example' --header 'Origin: http://evil.example'
 run_guide_section a "Back up the service"
 on a metastorectl put key newer
 

@@ -43,7 +43,8 @@ impl HttpRequest {
         self.headers.iter().any(|(other, _)| other.eq_ignore_ascii_case(name))
     }
 
-    fn head(&self, address: &str) -> String {
+    /// The request line and the headers, as sent to `address`.
+    pub fn head(&self, address: &str) -> String {
         let mut head = format!("{} {} HTTP/1.1\r\n", self.method, self.target);
         for (name, value) in [
             ("Host", address.to_owned()),

@@ -349,7 +349,6 @@ async fn methods_headers_and_legacy_paths_match_etcd() {
             ("Grpc-Timeout", "5"),
             ("Grpc-Timeout", "1n"),
             ("X-HTTP-Method-Override", "GET"),
-            ("Origin", "http://a.example"),
         ] {
             requests.push(post("/v3/kv/put", put).header(name, value));
         }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use http::{Extensions, HeaderMap, Request, Response};
+use http::{Extensions, HeaderMap, Request, Response, request};
+use metastore_grpc::call::Requests;
 use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::frame::PREFIX_BYTES;
 use metastore_grpc::{
@@ -16,41 +17,20 @@ use metastore_keyspace::auth::Credentials;
 use metastore_keyspace::limits::{ClientKey, ClientLimits, ListReservation, Reservation, Resource};
 use metastore_keyspace::slow_requests::{RequestExcerpt, warn_slow_unary};
 use metastore_member::Member;
-use metastore_network::tls::PeerCertificate;
-use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
-use tonic::server::Grpc;
 use tonic::{Code, Status};
-use tower::service_fn;
 
+use crate::audit::{Audit, Caller, Parent};
+use crate::policy::{Callers, RpcPolicy, credentials};
 use crate::{Services, large_response};
 
 /// Metadata key with which a client asks to fail fast when there is no leader.
 const REQUIRE_LEADER_KEY: &str = "hasleader";
 const REQUIRE_LEADER_VALUE: &str = "true";
 const CLIENT_API_VERSION_KEY: &str = "client-api-version";
-/// Metadata keys for the auth token, as sent by gRPC clients and through the JSON gateway.
-const TOKEN_KEYS: [&str; 2] = ["token", "authorization"];
-/// Metadata key that marks requests from the JSON gateway. The gateway uses the server's certificate, whose common
-/// name must not be taken for the client's.
-const GATEWAY_KEY: &str = "grpcgateway-accept";
-
-/// Which clients may call an RPC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AllowedClients {
-    /// Any client. The handler or the apply thread may check further.
-    All,
-    /// Authenticated clients.
-    Authenticated,
-    /// Users with the role `root`.
-    Admins,
-    /// Any client. The handler calls other RPCs on the client's behalf, and those enforce permissions and limits.
-    Delegated,
-}
-
 /// Learner policy: only voting members serve the call.
 pub fn voters_only<Req>(_request: &Req) -> bool {
     false
@@ -59,19 +39,6 @@ pub fn voters_only<Req>(_request: &Req) -> bool {
 /// Learner policy: learners serve the call too.
 pub fn any_member<Req>(_request: &Req) -> bool {
     true
-}
-
-/// Extracts a request's credentials. Does not allocate, except for a certificate without a common name.
-pub fn credentials(headers: &HeaderMap, extensions: &Extensions) -> Credentials {
-    if let Some(token) = TOKEN_KEYS.iter().find_map(|key| headers.get(*key)) {
-        return Credentials::Token(token.clone());
-    }
-    match extensions.get::<PeerCertificate>() {
-        Some(certificate) if !headers.contains_key(GATEWAY_KEY) => {
-            Credentials::CommonName(certificate.common_name.clone().unwrap_or_else(|| "".into()))
-        }
-        _ => Credentials::None,
-    }
 }
 
 impl Services {
@@ -105,18 +72,6 @@ impl Services {
         Ok(requires_leader)
     }
 
-    async fn check_client(
-        &self,
-        clients: AllowedClients,
-        credentials: &Credentials,
-    ) -> Result<(), EtcdError> {
-        match clients {
-            AllowedClients::All | AllowedClients::Delegated => Ok(()),
-            AllowedClients::Authenticated => self.keyspace().check_authenticated(credentials).await,
-            AllowedClients::Admins => self.keyspace().check_admin(credentials).await,
-        }
-    }
-
     /// Returns the per-client limits and the key that identifies this client, or `None` if limits are disabled.
     pub fn limits_for(
         &self,
@@ -139,6 +94,16 @@ impl Services {
     }
 }
 
+/// Prepares the extensions with which a handler calls other RPCs on its client's behalf.
+fn prepare_delegation(policy: RpcPolicy, extensions: &mut Extensions, remote: Option<SocketAddr>) {
+    if policy.callers == Callers::Delegated {
+        extensions.insert(Parent::Rpc);
+        if let Some(remote) = remote {
+            extensions.insert(ClientAddress(remote));
+        }
+    }
+}
+
 /// Up to this size, the response to a write is sent even if the client is over `--client-max-inflight-bytes`. The
 /// HTTP/2 stream itself already uses about this much memory.
 const SMALL_RESPONSE_BYTES: usize = 4096;
@@ -154,6 +119,7 @@ pub struct Call {
     pub extensions: Extensions,
     /// Memory reserved for a large range response, held until the response has been sent.
     pub list_reservation: Mutex<Option<ListReservation>>,
+    audit: Audit,
     metrics: CallMetrics,
     rpc: &'static Rpc,
     remote: Option<SocketAddr>,
@@ -175,26 +141,23 @@ impl Call {
     ///
     /// # Errors
     /// The error response to send if the request is malformed, over a limit or not permitted.
-    pub async fn begin<Req: Message + Default>(
+    pub async fn begin<Req: Message + Default + 'static>(
         services: Services,
-        rpc: &'static Rpc,
+        policy: RpcPolicy,
         request: Request<RequestBody>,
         remote: Option<SocketAddr>,
         learner_policy: fn(&Req) -> bool,
-        clients: AllowedClients,
     ) -> Result<(Self, Req), Box<Response<ResponseBody>>> {
+        let rpc = policy.rpc;
         let reject = |status: Status| Box::new(call::failure(status));
         let (parts, body) = request.into_parts();
-        let message =
-            call::read_message(body, services.options().receive_bytes_max).await.map_err(reject)?;
+        let requests = Requests::new(body, services.options().receive_bytes_max);
+        let message = requests.single().await.map_err(reject)?;
+
         let mut extensions = parts.extensions;
-        let reservation = match clients {
-            AllowedClients::Delegated => {
-                if let Some(remote) = remote {
-                    extensions.insert(ClientAddress(remote));
-                }
-                None
-            }
+        let reservation = match policy.callers {
+            // The calls that the handler makes are limited instead.
+            Callers::Delegated => None,
             _ => match services.limits_for(&parts.headers, &extensions, remote) {
                 None => None,
                 Some((limits, client)) => {
@@ -212,6 +175,10 @@ impl Call {
         // As in grpc-go, an undecodable request is not counted as a call.
         let mut metrics = CallMetrics::start(rpc, &parts.headers);
         metrics.received(1, message.len());
+        let caller = || Caller::new(&services, &parts.headers, &extensions, remote);
+        let audit = Audit::for_rpc(&services, policy, caller, &request, &|| message.clone());
+        prepare_delegation(policy, &mut extensions, remote);
+
         let credentials = if services.keyspace().auth().is_enabled() {
             credentials(&parts.headers, &extensions)
         } else {
@@ -222,12 +189,13 @@ impl Call {
             learner_policy(&request),
             CallType::Unary,
         ) {
-            Ok(_) => services.check_client(clients, &credentials).await,
+            Ok(_) => policy.callers.admit(services.keyspace(), &credentials).await,
             Err(error) => Err(error),
         };
         if let Err(error) = admission {
             let status = Status::from(error);
             metrics.end(status.code());
+            audit.end::<()>(Err(&status));
             return Err(reject(status));
         }
         let call = Self {
@@ -236,6 +204,7 @@ impl Call {
             headers: parts.headers,
             extensions,
             list_reservation: Mutex::default(),
+            audit,
             metrics,
             rpc,
             remote,
@@ -276,6 +245,7 @@ impl Call {
         mut self,
         response: Result<Resp, Status>,
     ) -> Response<ResponseBody> {
+        self.audit.end(response.as_ref());
         let elapsed = self.started.elapsed();
         if elapsed > self.services.options().warning_duration {
             let (request, response) = (Some(&self.request), response.as_ref().ok());
@@ -333,6 +303,10 @@ pub struct StreamCall {
     pub headers: HeaderMap,
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
+    /// The caller's address, or `None` for Unix sockets.
+    pub remote: Option<SocketAddr>,
+    policy: RpcPolicy,
+    caller: Caller,
     requires_leader: bool,
 }
 
@@ -340,20 +314,38 @@ impl StreamCall {
     /// Runs the admission checks for a stream.
     ///
     /// # Errors
-    /// `NotSupportedForLearner`, `InvalidClientAPIVersion`, `NoLeader`, or an auth error if the caller is not among
-    /// `clients`.
-    pub async fn begin(
+    /// `NotSupportedForLearner`, `InvalidClientAPIVersion`, `NoLeader`, or an auth error if the
+    /// client is not among the route's callers.
+    async fn begin(
         services: Services,
-        headers: HeaderMap,
-        extensions: Extensions,
+        policy: RpcPolicy,
+        head: request::Parts,
+        remote: Option<SocketAddr>,
         learner_may_serve: bool,
-        clients: AllowedClients,
     ) -> Result<Self, EtcdError> {
+        let request::Parts { headers, mut extensions, .. } = head;
         let requires_leader =
             services.check_preconditions(&headers, learner_may_serve, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
-        services.check_client(clients, &credentials).await?;
-        Ok(Self { services, credentials, headers, extensions, requires_leader })
+        policy.callers.admit(services.keyspace(), &credentials).await?;
+
+        let caller = Caller::new(&services, &headers, &extensions, remote);
+        prepare_delegation(policy, &mut extensions, remote);
+        Ok(Self {
+            services,
+            credentials,
+            headers,
+            extensions,
+            remote,
+            policy,
+            caller,
+            requires_leader,
+        })
+    }
+
+    /// Begins the audit line for one of the stream's requests.
+    pub fn audit<Req: Message + 'static>(&self, request: &Req) -> Audit {
+        self.caller.audit(self.policy, request)
     }
 
     /// The member that is serving the call.
@@ -388,11 +380,10 @@ impl StreamCall {
 /// Serves a server-streaming call. `handler` creates the response stream.
 pub async fn serve_stream<Req, Resp, F>(
     services: Services,
-    rpc: &'static Rpc,
+    policy: RpcPolicy,
     request: Request<RequestBody>,
     remote: Option<SocketAddr>,
     learner_policy: fn(&Req) -> bool,
-    clients: AllowedClients,
     handler: fn(StreamCall, Req) -> F,
 ) -> Response<ResponseBody>
 where
@@ -400,41 +391,63 @@ where
     Resp: Message + 'static,
     F: Future<Output = Result<BoxStream<'static, Result<Resp, Status>>, Status>> + Send + 'static,
 {
-    let mut request = request;
     let reservation = match reserve_stream(&services, &request, remote) {
         Ok(reservation) => reservation,
         Err(error) => return call::failure(error.into()),
     };
-    if let (AllowedClients::Delegated, Some(remote)) = (clients, remote) {
-        request.extensions_mut().insert(ClientAddress(remote));
-    }
-    let bytes_max = services.options().receive_bytes_max;
-    let service = service_fn(move |request: tonic::Request<Req>| {
-        let services = services.clone();
-        async move {
-            let (metadata, extensions, request) = request.into_parts();
-            let headers = metadata.into_headers();
-            let learner_may_serve = learner_policy(&request);
-            let call = StreamCall::begin(services, headers, extensions, learner_may_serve, clients)
-                .await?;
-            handler(call, request).await.map(tonic::Response::new)
-        }
+
+    let start = async move |request: Request<tonic::body::Body>| {
+        let (head, body) = request.into_parts();
+        let message = Requests::new(body, services.options().receive_bytes_max).single().await?;
+        let request: Req = call::decode(&message)?;
+        let caller = || Caller::new(&services, &head.headers, &head.extensions, remote);
+        let audit = Audit::for_rpc(&services, policy, caller, &request, &|| message.clone());
+
+        let admitted = StreamCall::begin(services, policy, head, remote, learner_policy(&request));
+        let responses = match admitted.await {
+            Ok(call) => handler(call, request).await,
+            Err(error) => Err(error.into()),
+        };
+        audit.end(responses.as_ref().map(|_| &()));
+        responses
+    };
+    let response = counters::observe(policy.rpc, request, |request| async move {
+        start(request).await.map_or_else(Status::into_http, call::streaming)
     });
-    let response = counters::observe(rpc, request, |request| async move {
-        Grpc::new(SmallBufferCodec::<Resp, Req>::default())
-            .apply_max_message_size_config(Some(bytes_max), None)
-            .server_streaming(service, request)
-            .await
-    })
-    .await;
-    with_reservation(response, reservation)
+    with_reservation(response.await, reservation)
+}
+
+/// Serves a bidirectional stream. `handler` returns the response body, and counts its messages.
+pub async fn serve_bidi_stream(
+    services: Services,
+    policy: RpcPolicy,
+    request: Request<RequestBody>,
+    remote: Option<SocketAddr>,
+    learner_may_serve: bool,
+    handler: fn(StreamCall, Requests, CallMetrics) -> ResponseBody,
+) -> Response<ResponseBody> {
+    let reservation = match reserve_stream(&services, &request, remote) {
+        Ok(reservation) => reservation,
+        Err(error) => return call::failure(error.into()),
+    };
+
+    let (head, body) = request.into_parts();
+    let requests = Requests::new(body, services.options().receive_bytes_max);
+    let mut metrics = CallMetrics::start(policy.rpc, &head.headers);
+    match StreamCall::begin(services, policy, head, remote, learner_may_serve).await {
+        Ok(call) => {
+            with_reservation(call::with_body(handler(call, requests, metrics)), reservation)
+        }
+        Err(error) => {
+            let status = Status::from(error);
+            metrics.end(status.code());
+            call::failure(status)
+        }
+    }
 }
 
 /// Counts a stream against the client's limit. Returns `None` if limits are disabled.
-///
-/// # Errors
-/// `too many requests` if the client is at its limit. Reject the request.
-pub fn reserve_stream(
+fn reserve_stream(
     services: &Services,
     request: &Request<RequestBody>,
     remote: Option<SocketAddr>,
@@ -446,7 +459,7 @@ pub fn reserve_stream(
 }
 
 /// Keeps a reservation until the stream has ended.
-pub fn with_reservation(
+fn with_reservation(
     response: Response<ResponseBody>,
     reservation: Option<Reservation>,
 ) -> Response<ResponseBody> {

@@ -219,7 +219,7 @@ async fn reserve_list_memory<'a>(
 /// to the client.
 pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status> {
     let keyspace = call.keyspace();
-    keyspace.check_quota(quota::put_cost(&request)).await?;
+    keyspace.check_quota(quota::put_cost(&request), &call.credentials).await?;
     validate::put(&request)?;
     let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
@@ -255,7 +255,7 @@ pub async fn delete_range(
 /// `Unavailable`, its writes may still be applied. Return the status to the client.
 pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     let keyspace = call.keyspace();
-    keyspace.check_quota(quota::txn_cost(&request)).await?;
+    keyspace.check_quota(quota::txn_cost(&request), &call.credentials).await?;
     validate::txn(&request, keyspace.txn_operations_max())?;
     let attributes = traces::is_enabled().then(|| txn_attributes(&request));
     let attributes = || attributes.unwrap_or_default();

@@ -4,11 +4,10 @@
 
 use std::any::Any;
 use std::iter;
-use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use http::Response;
-use metastore_grpc::frame::{self, PLAIN, PREFIX_BYTES};
+use metastore_grpc::frame::{self, PREFIX_BYTES};
 use metastore_grpc::{ResponseBody, call};
 use metastore_proto::etcdserverpb::RangeResponse;
 use prost::{Message, encoding};
@@ -25,26 +24,22 @@ pub(crate) fn success(
     length: usize,
     guard: Option<impl Send + Sync + 'static>,
 ) -> Response<ResponseBody> {
-    let guard = guard.map(Arc::new);
-    if length >= LARGE_BYTES
-        && let Some(list) = (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>()
-    {
-        return call::with_body(ResponseBody::from_chunks(
-            chunks(std::mem::take(list), length),
-            guard,
-        ));
-    }
-    let response = call::success(frame::encode_with_length(&message, length));
+    let response = match (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>() {
+        Some(list) if length >= LARGE_BYTES => {
+            call::with_body(ResponseBody::from_chunks(chunks(std::mem::take(list), length)))
+        }
+        _ => call::success(message),
+    };
     match guard {
         None => response,
-        guard => response.map(|body| body.with_guard(guard)),
+        Some(guard) => response.map(|body| body.with_guard(guard)),
     }
 }
 
 fn chunks(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
     let RangeResponse { header, kvs, more, count } = list;
     let mut head = BytesMut::with_capacity(PREFIX_BYTES);
-    frame::put_prefix(PLAIN, length, &mut head);
+    frame::put_prefix(length, &mut head);
     RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut head);
     let mut pairs = kvs.into_iter().peekable();
     let middle = iter::from_fn(move || {

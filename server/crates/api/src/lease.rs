@@ -1,13 +1,10 @@
 //! The Lease service.
 
-use std::net::SocketAddr;
-
-use futures::{Stream, StreamExt};
-use http::{Request, Response};
-use metastore_grpc::{RequestBody, ResponseBody, call, counters, rpc};
+use futures::StreamExt;
+use metastore_grpc::call::{self, Requests};
+use metastore_grpc::{CallMetrics, ResponseBody};
 use metastore_keyspace::quota::LEASE_COST;
 use metastore_proto::LeaseId;
-use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -18,23 +15,19 @@ use metastore_proto::internal::LeaseRevokeCommand;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use opentelemetry::KeyValue;
+use prost::Message;
 use rand::Rng;
-use tonic::server::Grpc;
-use tonic::{Status, Streaming};
-use tower::service_fn;
+use tonic::{Code, Status};
 
-use crate::Services;
-use crate::admission::{AllowedClients, Call, StreamCall, reserve_stream, with_reservation};
+use crate::admission::{Call, StreamCall};
 use crate::key_value::run_blocking;
 
-/// As in etcd, an exceeded quota is reported before a missing permission.
 pub async fn grant(
     call: &Call,
     mut request: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Status> {
     let keyspace = call.keyspace();
-    keyspace.check_quota(LEASE_COST).await?;
-    keyspace.check_authenticated(&call.credentials).await?;
+    keyspace.check_quota(LEASE_COST, &call.credentials).await?;
     while request.id == 0 {
         request.id = rand::rng().random::<i64>() & i64::MAX;
     }
@@ -98,70 +91,69 @@ pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesRes
 }
 
 /// LeaseKeepAlive: a stream of renewals.
-pub async fn keep_alive(
-    services: Services,
-    request: Request<RequestBody>,
-    remote: Option<SocketAddr>,
-) -> Response<ResponseBody> {
-    let reservation = match reserve_stream(&services, &request, remote) {
-        Ok(reservation) => reservation,
-        Err(error) => return call::failure(error.into()),
-    };
-    let bytes_max = services.options().receive_bytes_max;
-    let service = service_fn(move |request: tonic::Request<Streaming<LeaseKeepAliveRequest>>| {
-        let services = services.clone();
-        async move {
-            let (metadata, extensions, requests) = request.into_parts();
-            let headers = metadata.into_headers();
-            let call = StreamCall::begin(services, headers, extensions, false, AllowedClients::All)
-                .await?;
-            Ok::<_, Status>(tonic::Response::new(renewals(call, requests)))
-        }
-    });
-    let response = counters::observe(&rpc::LEASE_KEEP_ALIVE, request, |request| async move {
-        Grpc::new(SmallBufferCodec::default())
-            .apply_max_message_size_config(Some(bytes_max), None)
-            .streaming(service, request)
-            .await
-    })
-    .await;
-    with_reservation(response, reservation)
-}
-
-fn renewals(
+pub fn keep_alive(
     call: StreamCall,
-    mut requests: Streaming<LeaseKeepAliveRequest>,
-) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send {
-    async_stream::stream! {
+    mut requests: Requests,
+    mut metrics: CallMetrics,
+) -> ResponseBody {
+    let responses = async_stream::stream! {
         let mut interrupted = call.interrupted();
         loop {
-            let result = tokio::select! {
-                request = requests.next() => match request {
-                    Some(Ok(request)) => renew(&call, request).await,
-                    Some(Err(status)) => {
-                        let labels = ["receive", "lease-keepalive"];
-                        METRICS.stream_failures.with_label_values(&labels).inc();
-                        Err(status)
-                    }
-                    None => return,
-                },
-                error = &mut interrupted => Err(error.into()),
+            let message = tokio::select! {
+                message = requests.next() => message,
+                error = &mut interrupted => {
+                    yield Err(fail(&mut metrics, error.into()));
+                    return;
+                }
             };
-            let failed = result.is_err();
-            yield result;
-            if failed {
+            let Some(message) = message else {
+                metrics.end(Code::Ok);
                 return;
+            };
+
+            let request = message.and_then(|message| {
+                metrics.received(1, message.len());
+                call::decode(&message)
+            });
+            let renewed = match request {
+                Ok(request) => renew(&call, request).await,
+                Err(status) => {
+                    let labels = ["receive", "lease-keepalive"];
+                    METRICS.stream_failures.with_label_values(&labels).inc();
+                    Err(status)
+                }
+            };
+            match renewed {
+                Ok(response) => {
+                    metrics.sent(1, response.encoded_len());
+                    yield Ok(response);
+                }
+                Err(status) => {
+                    yield Err(fail(&mut metrics, status));
+                    return;
+                }
             }
         }
-    }
+    };
+    ResponseBody::streaming(call::streaming(responses).into_body())
+}
+
+fn fail(metrics: &mut CallMetrics, status: Status) -> Status {
+    metrics.end(status.code());
+    status
 }
 
 async fn renew(
     call: &StreamCall,
     request: LeaseKeepAliveRequest,
 ) -> Result<LeaseKeepAliveResponse, Status> {
+    let audit = call.audit(&request);
     // Build the header first, so that a successful renewal never reports a revision after the lease's revocation.
-    let header = call.keyspace().header();
-    let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await?;
-    Ok(LeaseKeepAliveResponse { header: Some(header), id: request.id, ttl })
+    let header = Some(call.keyspace().header());
+    let ttl = call.keyspace().renew_lease(LeaseId(request.id), &call.credentials).await;
+
+    let response = ttl.map(|ttl| LeaseKeepAliveResponse { header, id: request.id, ttl });
+    let response = response.map_err(Status::from);
+    audit.end(response.as_ref());
+    response
 }

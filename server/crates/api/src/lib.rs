@@ -2,15 +2,16 @@
 //!
 //! ```text
 //! connection ─────┐                 ┌─ key_value, lease, watch, auth …   ─► keyspace
-//! gateway ────────┼─► methods ─► admission
-//! lock, election ─┘  (RPC table)    └─ cluster, maintenance              ─► member
+//! gateway ────────┼─► routes ─► admission
+//! lock, election ─┘                 └─ cluster, maintenance              ─► member
 //! ```
 //!
-//! Each row of `methods` lists an RPC's admission checks and handler. Handlers are stateless: they validate
+//! Each row of [`routes`] lists a route's access rules and handler. Handlers are stateless: they validate
 //! in the same order as etcd and then call the keyspace or the member.
 
 mod admission;
 mod archiver;
+mod audit;
 mod auth;
 mod cluster;
 mod concurrency;
@@ -25,19 +26,20 @@ mod large_response;
 mod lease;
 mod lock;
 mod maintenance;
-mod methods;
 mod mirror;
+mod policy;
+pub mod routes;
 mod services;
 mod snapshot;
 mod watch;
 
+pub use audit::Audit;
 pub use services::{Services, ServicesOptions};
 
 /// Internals exposed for this crate's tests.
 #[doc(hidden)]
 pub mod testing {
-    pub use crate::admission::credentials;
     pub use crate::concurrency::{to_clientv3_status, waiter_key};
     pub use crate::key_value::{put, range, txn};
-    pub use crate::methods::handled_paths;
+    pub use crate::policy::credentials;
 }

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use metastore_member::Member;
 use metastore_mirror::Mirror;
+use metastore_telemetry::audit::AuditLevel;
 
 use crate::early_progress::EarlyProgress;
+use crate::policy::Flags;
 
 /// Options of the services.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +19,10 @@ pub struct ServicesOptions {
     pub warning_duration: Duration,
     /// `--enable-early-watch-progress`.
     pub early_progress: bool,
+    /// The flags that enable routes.
+    pub flags: Flags,
+    /// `--audit-level`, or `None` for no audit log.
+    pub audit_level: Option<AuditLevel>,
 }
 
 /// All services of a member.

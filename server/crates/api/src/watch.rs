@@ -2,7 +2,6 @@
 //! Queued responses are coalesced into one HTTP/2 frame.
 
 use std::collections::HashSet;
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -10,28 +9,24 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, future::BoxFuture};
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use http_body::{Body as HttpBody, Frame};
-use metastore_grpc::frame::{self, PLAIN, PREFIX_BYTES};
-use metastore_grpc::{CallMetrics, RequestBody, ResponseBody, call, rpc};
-use metastore_keyspace::Keyspace;
-use metastore_keyspace::auth::Credentials;
+use metastore_grpc::call::{self, Requests};
+use metastore_grpc::frame::{self, PREFIX_BYTES};
+use metastore_grpc::{CallMetrics, ResponseBody};
 use metastore_keyspace::limits::{Reservation, Resource};
-use metastore_proto::codec::SmallBufferCodec;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
-    WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
+    WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
 };
 use metastore_proto::{MemberId, Term, WATCH_BATCH_EVENTS_KEY};
 use metastore_telemetry::metrics::METRICS;
 use metastore_watch::WatchOutput;
-use prost::Message;
 use tokio::time::{Sleep, sleep};
-use tonic::codec::Codec;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
-use crate::Services;
-use crate::admission::{AllowedClients, StreamCall};
+use crate::admission::StreamCall;
+use crate::audit::Audit;
 use crate::early_progress::TrackedStream;
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
@@ -48,51 +43,27 @@ const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
 /// Handles a bidirectional `Watch.Watch` stream.
-pub async fn serve(
-    services: Services,
-    request: Request<RequestBody>,
-    remote: Option<SocketAddr>,
-) -> Response<ResponseBody> {
-    let (parts, body) = request.into_parts();
-    let reservations = match services.limits_for(&parts.headers, &parts.extensions, remote) {
-        None => None,
-        Some((limits, client)) => match limits.reserve(&client, Resource::Streams, 1) {
-            Ok(stream) => Some(Reservations {
-                _stream: stream,
-                watches: limits.reservation(client, Resource::Watches),
-                compacted_watch_ids: HashSet::new(),
-            }),
-            Err(error) => return call::failure(error.into()),
-        },
-    };
-    let mut metrics = CallMetrics::start(&rpc::WATCH, &parts.headers);
-    let bytes_max = services.options().receive_bytes_max;
-    let is_batched = parts.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
-    let admission =
-        StreamCall::begin(services, parts.headers, parts.extensions, false, AllowedClients::All);
-    let call = match admission.await {
-        Ok(call) => call,
-        Err(error) => {
-            let status = Status::from(error);
-            metrics.end(status.code());
-            return call::failure(status);
-        }
-    };
+pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
+    let limits = call.services.limits_for(&call.headers, &call.extensions, call.remote);
+    let reservations = limits.map(|(limits, client)| Reservations {
+        watches: limits.reservation(client, Resource::Watches),
+        compacted_watch_ids: HashSet::new(),
+    });
+
+    let is_batched = call.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
     let hub = call.keyspace().hub();
     let hub_stream = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
     let early_progress = call.services.early_progress();
     let progress_tracker = early_progress
-        .zip(remote)
+        .zip(call.remote)
         .map(|(progress, remote)| progress.track(remote, hub_stream.control()));
-    let decoder = SmallBufferCodec::<WatchResponse, WatchRequest>::default().decoder();
-    let requests = Streaming::new_request(decoder, body, None, Some(bytes_max));
+
     let body = WatchBody {
         hub_stream,
         shared_events: None,
         progress_tracker,
         interrupted: call.interrupted(),
-        keyspace: Arc::clone(call.keyspace()),
-        credentials: call.credentials,
+        call,
         authorization: None,
         requests: Some(requests),
         state: StreamState::Open,
@@ -100,13 +71,12 @@ pub async fn serve(
         reservations,
         batch_delay: is_batched.then(|| Box::pin(sleep(Duration::ZERO))),
     };
-    call::with_body(ResponseBody::streaming(body))
+    ResponseBody::streaming(body)
 }
 
 struct WatchBody {
-    keyspace: Arc<Keyspace>,
-    requests: Option<Streaming<WatchRequest>>,
-    credentials: Credentials,
+    call: StreamCall,
+    requests: Option<Requests>,
     /// The create request that is being authorized. Later requests wait for it.
     authorization: Option<BoxFuture<'static, PermissionCheck>>,
     hub_stream: metastore_watch::Stream,
@@ -123,13 +93,12 @@ struct WatchBody {
     batch_delay: Option<Pin<Box<Sleep>>>,
 }
 
-/// What a watch stream has reserved against its client's limits on streams and watches.
+/// What a watch stream has reserved against its client's limit on watches.
 struct Reservations {
     watches: Reservation,
     /// The ids of watches cancelled by compaction. If the client also cancels such a watch, a second `canceled`
     /// response is sent, which must not release the watch's reservation again.
     compacted_watch_ids: HashSet<i64>,
-    _stream: Reservation,
 }
 
 impl Reservations {
@@ -152,8 +121,8 @@ impl Reservations {
     }
 }
 
-/// A create request and the result of authorizing it.
-type PermissionCheck = (WatchCreateRequest, Result<(), EtcdError>);
+/// A create request, its audit line, and the result of authorizing it.
+type PermissionCheck = (WatchCreateRequest, Audit, Result<(), EtcdError>);
 
 enum StreamState {
     Open,
@@ -162,31 +131,34 @@ enum StreamState {
 }
 
 impl WatchBody {
-    fn handle_request(&mut self, request: WatchRequest) {
-        self.metrics.received(1, request.encoded_len());
-        match request.request_union {
+    fn handle_request(&mut self, message: &Bytes) -> Result<(), Status> {
+        self.metrics.received(1, message.len());
+        match call::decode::<WatchRequest>(message)?.request_union {
             Some(RequestUnion::CreateRequest(create)) => self.create(create),
             Some(RequestUnion::CancelRequest(cancel)) => self.hub_stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.hub_stream.request_progress(),
             // etcd ignores unknown requests.
             None => {}
         }
+        Ok(())
     }
 
     fn create(&mut self, create: WatchCreateRequest) {
+        let audit = self.call.audit(&create);
         // Reserve nothing for a request with a negative start revision, because it is always rejected.
         if let Some(reservations) = &mut self.reservations
             && create.start_revision >= 0
             && reservations.watches.grow(1).is_err()
         {
+            audit.end::<()>(Err(&EtcdError::RequestTooManyRequests.into()));
             return self.hub_stream.reject(&create, TOO_MANY_WATCHES);
         }
         // As in etcd, a negative start revision is rejected before the client is authenticated.
-        if !self.keyspace.auth().is_enabled() || create.start_revision < 0 {
-            return self.start(&create);
+        if !self.call.keyspace().auth().is_enabled() || create.start_revision < 0 {
+            return self.start(&create, &audit);
         }
-        let keyspace = Arc::clone(&self.keyspace);
-        let credentials = self.credentials.clone();
+        let keyspace = Arc::clone(self.call.keyspace());
+        let credentials = self.call.credentials.clone();
         self.authorization = Some(Box::pin(async move {
             let auth_result = keyspace
                 .authorize(&credentials, |state, identity| {
@@ -198,12 +170,13 @@ impl WatchBody {
                     state.check_range(identity, key, &create.range_end)
                 })
                 .await;
-            (create, auth_result.map(|_| ()))
+            (create, audit, auth_result.map(|_| ()))
         }));
     }
 
     /// Creates a watch that has passed all checks.
-    fn start(&mut self, create: &WatchCreateRequest) {
+    fn start(&mut self, create: &WatchCreateRequest, audit: &Audit) {
+        audit.end(Ok(&()));
         if create.progress_notify
             && let Some(progress_tracker) = &self.progress_tracker
         {
@@ -217,13 +190,16 @@ impl WatchBody {
         let Some(authorization) = &mut self.authorization else {
             return true;
         };
-        let Poll::Ready((create, auth_result)) = authorization.poll_unpin(context) else {
+        let Poll::Ready((create, audit, auth_result)) = authorization.poll_unpin(context) else {
             return false;
         };
         self.authorization = None;
         match auth_result {
-            Ok(()) => self.start(&create),
-            Err(error) => self.hub_stream.reject(&create, cancel_reason(error)),
+            Ok(()) => self.start(&create, &audit),
+            Err(error) => {
+                audit.end::<()>(Err(&error.into()));
+                self.hub_stream.reject(&create, cancel_reason(error));
+            }
         }
         true
     }
@@ -235,8 +211,9 @@ impl WatchBody {
             && self.hub_stream.accepts_requests()
             && let Some(requests) = &mut self.requests
         {
-            match requests.poll_next_unpin(context) {
-                Poll::Ready(Some(Ok(request))) => self.handle_request(request),
+            let next = requests.poll_next_unpin(context);
+            match next.map(|next| Some(next?.and_then(|message| self.handle_request(&message)))) {
+                Poll::Ready(Some(Ok(()))) => {}
                 Poll::Ready(Some(Err(status))) => {
                     self.requests = None;
                     let labels = ["receive", "watch"];
@@ -261,13 +238,13 @@ impl WatchBody {
     }
 
     fn encode(&mut self, output: WatchOutput, buffer: &mut BytesMut) {
-        let header = self.keyspace.header_at(0);
+        let header = self.call.keyspace().header_at(0);
         let (cluster, member, term) =
             (header.cluster_id, MemberId(header.member_id), Term(header.raft_term));
         let length = output.encoded_len(cluster, member, term);
         let is_shared = output.events.len() >= SHARED_EVENTS_BYTES_MIN;
         buffer.reserve(PREFIX_BYTES + length - if is_shared { output.events.len() } else { 0 });
-        frame::put_prefix(PLAIN, length, buffer);
+        frame::put_prefix(length, buffer);
         output.encode_head(cluster, member, term, buffer);
         if is_shared {
             self.shared_events = Some(output.events);

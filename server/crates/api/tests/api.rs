@@ -7,9 +7,8 @@ mod fuzzing;
 
 use bytes::Bytes;
 use http::{Extensions, HeaderMap, HeaderValue};
-use metastore_api::testing::{
-    credentials, handled_paths, put, range, to_clientv3_status, txn, waiter_key,
-};
+use metastore_api::routes::{ROUTES, Route};
+use metastore_api::testing::{credentials, put, range, to_clientv3_status, txn, waiter_key};
 use metastore_grpc::rpc;
 use metastore_keyspace::auth::Credentials;
 use metastore_network::tls::PeerCertificate;
@@ -81,10 +80,10 @@ fn futures_of_the_hot_calls_are_small() {
 #[test]
 fn every_rpc_has_exactly_one_handler() {
     for rpc in rpc::ALL {
-        let rows = handled_paths().filter(|path| *path == rpc.path());
+        let rows = ROUTES.iter().filter(|route| route.path == rpc.path());
         assert_eq!(rows.count(), 1, "{}", rpc.path());
     }
-    assert_eq!(handled_paths().count(), rpc::ALL.len());
+    assert_eq!(ROUTES.iter().filter_map(Route::rpc).count(), rpc::ALL.len());
 }
 
 #[test]

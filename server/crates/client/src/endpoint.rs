@@ -192,7 +192,7 @@ impl Endpoint {
             let no_response = || Err(Status::unavailable("the renewal ended without a response"));
             let message = responses.next_message().await.unwrap_or_else(no_response)?;
             let end = std::future::ready(trailers(&Status::ok("")).ok().map(Ok));
-            let body = Full::new(frame::framed(frame::PLAIN, &message)).with_trailers(end);
+            let body = Full::new(frame::framed(&message)).with_trailers(end);
             return Ok(Response::from_parts(parts, Body::new(body)));
         }
         let body = body.collect().await?;

@@ -255,7 +255,7 @@ impl Cluster {
                 message.len(),
             )));
         }
-        let body = Body::new(Full::new(frame::framed(frame::PLAIN, &message)));
+        let body = Body::new(Full::new(frame::framed(&message)));
         let response = self.send_unary(None, timeout, request(path, headers, body));
         let response = response.await?;
         if response.len() > receive_bytes_max {

@@ -1,83 +1,141 @@
-//! Access control for HTTP by host name and origin: `--host-whitelist` and `--cors`.
+//! Keeps foreign web pages out: `--cors` and `--host-whitelist`.
+//!
+//! A page can reach a member in two ways. It can send requests to the member's address, and the
+//! browser then names the page in `Origin`. Or it can point its own host name at that address (DNS
+//! rebinding, CVE-2018-5702), which shows in `Host`. Unlike etcd, a member stops both by default.
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri, header};
+use metastore_grpc::connection::TlsMarker;
 use metastore_grpc::http_response::{self, HttpResponse};
 
 use crate::json;
 
 const WILDCARD: &str = "*";
+/// Top-level domains in which nobody can register a name.
+const LOCAL_DOMAINS: [&str; 5] = ["localhost", "local", "localdomain", "internal", "svc"];
 
 /// The allowed origins and host names.
 pub struct AccessRules {
     origins: HashSet<String>,
     hosts: HashSet<String>,
+    advertised_hosts: HashSet<String>,
+}
+
+/// Why a request is rejected.
+pub enum Rejection {
+    /// Its `Host` is not allowed.
+    Host(String),
+    /// Its `Origin` is not allowed.
+    Origin(String),
+}
+
+impl Rejection {
+    /// The reason, in one line.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Host(host) => format!("--host-whitelist does not allow the host {host:?}"),
+            Self::Origin(origin) => {
+                format!("--cors does not allow the origin of this web page, {origin:?}")
+            }
+        }
+    }
+
+    /// The response for the client.
+    pub fn response(&self) -> HttpResponse {
+        match self {
+            Self::Host(host) => {
+                http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(host))
+            }
+            Self::Origin(_) => http_response::error(StatusCode::FORBIDDEN, &self.reason()),
+        }
+    }
 }
 
 impl AccessRules {
-    /// Builds the rules from `--cors` (origins) and `--host-whitelist` (hosts). An empty list allows everything.
-    pub fn new(origins: &[String], hosts: &[String]) -> Self {
-        Self { origins: origins.iter().cloned().collect(), hosts: hosts.iter().cloned().collect() }
+    /// Builds the rules from `--cors`, `--host-whitelist` and the hosts of the advertised URLs.
+    pub fn new(origins: &[String], hosts: &[String], advertised_hosts: &[String]) -> Self {
+        Self {
+            origins: origins.iter().cloned().collect(),
+            hosts: hosts.iter().cloned().collect(),
+            advertised_hosts: advertised_hosts.iter().map(|host| host.to_lowercase()).collect(),
+        }
     }
 
-    /// Returns the error response if the request's host or origin is not allowed.
-    pub fn rejection<B>(&self, request: &Request<B>, is_tls: bool) -> Option<HttpResponse> {
-        self.check_host(request, is_tls).or_else(|| self.check_origin(request))
+    /// Checks a request's host and origin. `is_extension` is set for the routes that etcd lacks,
+    /// where even a GET can return keys.
+    pub fn rejection<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
+        self.check_host(request, is_extension).or_else(|| self.check_origin(request, is_extension))
     }
 
-    /// Rejects unknown host names, to prevent DNS rebinding (CVE-2018-5702). TLS connections are not vulnerable.
-    fn check_host<B>(&self, request: &Request<B>, is_tls: bool) -> Option<HttpResponse> {
-        if is_tls || allows(&self.hosts, None) {
+    fn check_host<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
+        // A foreign name does not match the member's certificate.
+        if request.extensions().get::<TlsMarker>().is_some() {
             return None;
         }
+
         let host = strip_port(&request_host(request));
-        if allows(&self.hosts, Some(&host)) {
-            return None;
-        }
-        tracing::warn!(host, "rejected an HTTP request for a host that is not in --host-whitelist");
-        Some(http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(&host)))
+        let is_allowed = if self.hosts.is_empty() {
+            // A page cannot remove these headers. Its own GETs have no `Origin`.
+            let headers = request.headers();
+            let may_be_page = headers.contains_key(header::ORIGIN)
+                || is_extension && headers.contains_key(header::ACCEPT_LANGUAGE);
+            !may_be_page || self.is_own_name(&host.to_lowercase())
+        } else {
+            allows(&self.hosts, &host)
+        };
+        (!is_allowed).then_some(Rejection::Host(host))
     }
 
-    /// Rejects cross-origin writes and websockets. CORS headers alone would not stop them: browsers send some of these
-    /// requests without a preflight, and at most hide the response from the page.
-    fn check_origin<B>(&self, request: &Request<B>) -> Option<HttpResponse> {
+    /// Whether no stranger can control the address that `host` resolves to.
+    fn is_own_name(&self, host: &str) -> bool {
+        let is_local = match host.rsplit_once('.') {
+            Some((_, domain)) => LOCAL_DOMAINS.contains(&domain),
+            None => true,
+        };
+        is_local || host.parse::<IpAddr>().is_ok() || self.advertised_hosts.contains(host)
+    }
+
+    /// CORS headers alone would not stop writes and websockets: browsers send some of them without
+    /// a preflight, and at most hide the response from the page.
+    fn check_origin<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
         let origin = request.headers().get(header::ORIGIN)?;
-        let is_read_only =
-            matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS)
-                && !request.headers().contains_key(header::UPGRADE);
-        if is_read_only || self.allows_origin(origin) {
-            return None;
-        }
-        let origin = String::from_utf8_lossy(origin.as_bytes());
-        let host = origin.split_once("://").map(|(_, host)| host);
-        if host == Some(&*request_host(request)) {
-            return None;
-        }
-        tracing::warn!(
-            %origin,
-            "rejected an HTTP request from an origin that is not in --cors"
-        );
-        Some(http_response::error(
-            StatusCode::FORBIDDEN,
-            &format!("--cors does not allow the origin of this web page, {origin:?}.\n"),
-        ))
+        let is_harmless = match *request.method() {
+            Method::OPTIONS => true,
+            Method::GET | Method::HEAD => {
+                !is_extension && !request.headers().contains_key(header::UPGRADE)
+            }
+            _ => false,
+        };
+
+        let is_allowed = is_harmless || self.allows_origin(origin) || is_same_origin(request);
+        (!is_allowed).then(|| Rejection::Origin(String::from_utf8_lossy(origin.as_bytes()).into()))
     }
 
     fn allows_origin(&self, origin: &HeaderValue) -> bool {
-        let Ok(origin) = origin.to_str() else {
-            return allows(&self.origins, None);
-        };
+        let origin = origin.to_str().unwrap_or_default();
         // An origin in `--cors` always includes a port, but browsers omit the default port from the `Origin` header.
         let port = if origin.starts_with("https:") { 443 } else { 80 };
-        [origin, &format!("{origin}:{port}")]
-            .into_iter()
-            .any(|origin| allows(&self.origins, Some(origin)))
+        allows(&self.origins, origin) || allows(&self.origins, &format!("{origin}:{port}"))
     }
 
-    /// Adds the CORS headers if the origin is allowed.
-    pub fn add_cors_headers(&self, origin: Option<HeaderValue>, headers: &mut HeaderMap) {
-        let allowed = if allows(&self.origins, None) {
+    /// Adds the headers that tell a browser which pages may read the response.
+    pub fn add_cors_headers(
+        &self,
+        origin: Option<HeaderValue>,
+        is_extension: bool,
+        headers: &mut HeaderMap,
+    ) {
+        if is_extension {
+            // A page must not load a value as a script or an image, which sends no `Origin`.
+            headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+        }
+
+        // A client that is not a page gets the same response as from etcd with its defaults.
+        let is_like_etcd = origin.is_none() && self.origins.is_empty() && !is_extension;
+        let allowed = if self.origins.contains(WILDCARD) || is_like_etcd {
             HeaderValue::from_static(WILDCARD)
         } else {
             match origin.filter(|origin| self.allows_origin(origin)) {
@@ -85,6 +143,7 @@ impl AccessRules {
                 None => return,
             }
         };
+
         headers.insert(
             header::ACCESS_CONTROL_ALLOW_METHODS,
             HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
@@ -97,10 +156,20 @@ impl AccessRules {
     }
 }
 
-/// Whether `list` allows `name`. Pass `None` to test whether it allows all names. An empty list, or one with `*`,
-/// allows everything.
-fn allows(list: &HashSet<String>, name: Option<&str>) -> bool {
-    list.is_empty() || list.contains(WILDCARD) || name.is_some_and(|name| list.contains(name))
+fn allows(list: &HashSet<String>, name: &str) -> bool {
+    list.contains(WILDCARD) || list.contains(name)
+}
+
+/// Whether a request comes from a page that this member has served. A page can forge neither header.
+pub fn is_same_origin<B>(request: &Request<B>) -> bool {
+    // This also holds behind a proxy that rewrites `Host`.
+    if let Some(site) = request.headers().get("sec-fetch-site") {
+        return site == "same-origin";
+    }
+
+    let origin = request.headers().get(header::ORIGIN).and_then(|origin| origin.to_str().ok());
+    let authority = origin.and_then(|origin| origin.split_once("://")).map(|(_, rest)| rest);
+    authority == Some(&*request_host(request))
 }
 
 /// Returns the request's authority or `Host` header.
@@ -129,8 +198,8 @@ fn unknown_host_message(host: &str) -> String {
     format!(
         "This member does not accept requests for the host {host:?}.\n\n\
          A malicious web page can point its own host name at this member, and then read and write the\n\
-         store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Without TLS only the names in\n\
-         --host-whitelist are accepted. Use a listed name, add this host to the list, or use TLS.\n"
+         store from the browser of a visitor (\"DNS rebinding\", CVE-2018-5702). Add this host to\n\
+         --host-whitelist, use a name that the member accepts, or use TLS.\n"
     )
 }
 
@@ -154,6 +223,34 @@ pub fn rewrite_beta_path<B>(request: &mut Request<B>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn by_default_only_pages_need_a_known_host() {
+        let rules = AccessRules::new(&[], &[], &["Store.example.com".to_owned()]);
+        let is_rejected = |host: &str, name: &str, value: &str, is_extension| {
+            let request = Request::get("/").header("host", host).header(name, value);
+            rules.rejection(&request.body(()).expect("a request"), is_extension).is_some()
+        };
+
+        for (host, is_known) in [
+            ("localhost:2379", true),
+            ("10.0.0.1:2379", true),
+            ("[::1]:2379", true),
+            ("metastore", true),
+            ("store.default.svc.cluster.local", true),
+            ("store.example.com:2379", true),
+            ("evil.example:2379", false),
+            ("evil.example.:2379", false),
+            ("localhost.evil.example", false),
+            ("127.0.0.1.evil.example", false),
+        ] {
+            let origin = format!("http://{host}");
+            assert_eq!(is_rejected(host, "origin", &origin, false), !is_known, "{host}");
+            assert_eq!(is_rejected(host, "accept-language", "en", true), !is_known, "{host}");
+            assert!(!is_rejected(host, "accept-language", "*", false), "{host}");
+            assert!(!is_rejected(host, "user-agent", "curl", true), "{host}");
+        }
+    }
 
     #[test]
     fn the_port_is_stripped_from_a_host_name() {

@@ -128,14 +128,6 @@ impl Ui {
     }
 }
 
-/// Whether to serve this request before the member is ready, so that the Overview page works during startup.
-pub fn is_served_before_ready<B>(request: &Request<B>) -> bool {
-    let path = request.uri().path();
-    // The path has not been normalised yet, so take care that `/ui/../v3/` does not count as a file of the web UI.
-    let is_file = path.strip_prefix(PREFIX).is_some_and(|file| !file.contains(['/', '%']));
-    is_file || path == "/recent.json" || redirects_to_ui(request)
-}
-
 /// Whether a request is redirected to the web UI. Only browsers are redirected from `/`: other clients get etcd's 404.
 fn redirects_to_ui<B>(request: &Request<B>) -> bool {
     let accept = request.headers().get(header::ACCEPT);

@@ -1,6 +1,7 @@
 //! Request and response bodies.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -13,8 +14,8 @@ use hyper::body::Incoming;
 use tonic::Status;
 use tonic::body::Body;
 
-pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
-pub(crate) const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
+const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+const STATUS_OK: HeaderValue = HeaderValue::from_static("0");
 /// A boxed error, as hyper and tonic expect.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -101,13 +102,8 @@ impl HttpBody for RequestBody {
 
 /// The body of a response.
 pub enum ResponseBody {
-    /// A fully buffered body.
-    Full {
-        /// The payload. Empty once it has been sent.
-        bytes: Bytes,
-        /// Whether trailers with status OK follow.
-        has_trailers: bool,
-    },
+    /// A fully buffered body without trailers. Empty once it has been sent.
+    Full(Bytes),
     /// A streaming body.
     Streaming(UnsyncBoxBody<Bytes, Status>),
 }
@@ -122,7 +118,7 @@ impl Default for ResponseBody {
 impl ResponseBody {
     /// A body without trailers: for plain HTTP, or for a failed call, whose status is in the headers.
     pub fn plain(bytes: impl Into<Bytes>) -> Self {
-        Self::Full { bytes: bytes.into(), has_trailers: false }
+        Self::Full(bytes.into())
     }
 
     /// A streaming body.
@@ -130,30 +126,19 @@ impl ResponseBody {
         Self::Streaming(body.boxed_unsync())
     }
 
-    /// The body of a successful call, whose chunks are produced on demand. Each chunk holds a clone of `guard`.
-    pub fn from_chunks(
-        chunks: impl Iterator<Item = Bytes> + Send + 'static,
-        guard: impl Clone + Send + 'static,
-    ) -> Self {
-        let data =
-            chunks.map(move |inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }));
-        let frames = data.map(Frame::data).chain([success_trailers()]);
+    /// The body of a successful call, whose chunks are produced on demand.
+    pub fn from_chunks(chunks: impl Iterator<Item = Bytes> + Send + 'static) -> Self {
+        let frames = chunks.map(Frame::data).chain([success_trailers()]);
         Self::streaming(StreamBody::new(futures::stream::iter(frames.map(Ok))))
     }
 
     /// Keeps `guard` until the last byte has been sent, or until the client is gone.
     #[must_use]
-    pub fn with_guard<T: Send + 'static>(self, guard: T) -> Self {
-        match self {
-            Self::Full { bytes, has_trailers } => Self::Full {
-                bytes: Bytes::from_owner(WithGuard { inner: bytes, _guard: guard }),
-                has_trailers,
-            },
-            Self::Streaming(inner) => Self::streaming(inner.inspect_frame(move |_| {
-                // The closure owns the guard, and is dropped with the body.
-                let _guard = &guard;
-            })),
-        }
+    pub fn with_guard<T: Send + Sync + 'static>(self, guard: T) -> Self {
+        let guard = Arc::new(guard);
+        Self::streaming(self.map_frame(move |frame| {
+            frame.map_data(|inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }))
+        }))
     }
 }
 
@@ -166,30 +151,22 @@ impl HttpBody for ResponseBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         match self.get_mut() {
-            Self::Full { bytes, .. } if !bytes.is_empty() => {
-                Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes)))))
-            }
-            Self::Full { has_trailers, .. } if *has_trailers => {
-                *has_trailers = false;
-                Poll::Ready(Some(Ok(success_trailers())))
-            }
-            Self::Full { .. } => Poll::Ready(None),
+            Self::Full(bytes) if bytes.is_empty() => Poll::Ready(None),
+            Self::Full(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Self::Streaming(body) => Pin::new(body).poll_frame(context),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
-            Self::Full { bytes, has_trailers } => bytes.is_empty() && !has_trailers,
+            Self::Full(bytes) => bytes.is_empty(),
             Self::Streaming(body) => body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            // gRPC responses have no Content-Length.
-            Self::Full { has_trailers: true, .. } => SizeHint::default(),
-            Self::Full { bytes, .. } => SizeHint::with_exact(bytes.len() as u64),
+            Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Streaming(body) => body.size_hint(),
         }
     }
@@ -215,8 +192,6 @@ impl<T> AsRef<[u8]> for WithGuard<T> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
 
     #[tokio::test]
@@ -230,10 +205,9 @@ mod tests {
             let frame = body.frame().await.expect("a frame").expect("no error");
             let mut bytes = frame.into_data().expect("data");
             let rest = bytes.split_off(5);
-            drop(bytes);
+            drop((bytes, body));
             assert_eq!(Arc::strong_count(&guard), 2);
             drop(rest);
-            drop(body);
             assert_eq!(Arc::strong_count(&guard), 1);
         }
     }

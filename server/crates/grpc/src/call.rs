@@ -1,29 +1,51 @@
-//! Unary calls without a framework: read one message, respond with one.
+//! Reads the messages of a call, and responds to it.
 //!
-//! This saves 5 to 10 µs per call over tonic. Framing errors (too large, compressed) use grpc-go's codes and texts.
+//! tonic does the framing, compression, size limits and status encoding. This module only replaces
+//! tonic's errors with those of grpc-go, which etcd's clients expect.
 
-use bytes::{Buf, Bytes, BytesMut};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::{Buf, BufMut, Bytes};
+use futures::{Stream, StreamExt, stream};
 use http::{HeaderValue, Response, header};
-use http_body_util::BodyExt;
+use metastore_proto::codec::{BUFFER_SETTINGS, SmallBufferCodec};
 use metastore_proto::rpc;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, skip_field};
-use tonic::{Code, Status};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::codec::{
+    BufferSettings, CompressionEncoding, DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder,
+    Streaming,
+};
 
-use crate::body::{BoxError, RequestBody, ResponseBody};
-use crate::frame::{self, COMPRESSED, PLAIN, PREFIX_BYTES};
+use crate::body::{RequestBody, ResponseBody};
 
 /// The content type of gRPC responses.
 pub const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
 /// The response to a failed call.
 pub fn failure(status: Status) -> Response<ResponseBody> {
-    status.into_http::<tonic::body::Body>().map(|_| ResponseBody::default())
+    status.into_http::<Body>().map(|_| ResponseBody::default())
 }
 
-/// The response to a successful call: one framed message, then trailers.
-pub fn success(message: Bytes) -> Response<ResponseBody> {
-    with_body(ResponseBody::Full { bytes: message, has_trailers: true })
+/// The response to a successful unary call.
+pub fn success(message: impl Message + 'static) -> Response<ResponseBody> {
+    with_body(ResponseBody::streaming(encode(stream::iter([Ok(message)]))))
+}
+
+/// The response to a streaming call. The first error is its status.
+pub fn streaming<M: Message + 'static>(
+    messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
+) -> Response<Body> {
+    with_body(Body::new(encode(messages)))
+}
+
+fn encode<M: Message, S: Stream<Item = Result<M, Status>>>(
+    messages: S,
+) -> EncodeBody<SmallBufferCodec<M, ()>, S> {
+    EncodeBody::new_server(SmallBufferCodec::default(), messages, None, Default::default(), None)
 }
 
 /// A gRPC response with this body.
@@ -33,66 +55,96 @@ pub fn with_body<B>(body: B) -> Response<B> {
     response
 }
 
-/// Reads the message of a unary call.
-///
-/// # Errors
-/// `ResourceExhausted` above `bytes_max`, `Internal` for an invalid compression flag, `Unknown` if the message is
-/// truncated, `Cancelled` on disconnect. Return the status to the client.
-pub async fn read_message(mut body: RequestBody, bytes_max: usize) -> Result<Bytes, Status> {
-    let mut received = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(to_status)?;
-        let Ok(data) = frame.into_data() else {
-            continue;
-        };
-        // Fast path: a small message arrives in one frame and needs no copy.
-        if received.is_empty()
-            && let Some(length) = message_length(&data, bytes_max)?
-        {
-            if data.len() == PREFIX_BYTES + length {
-                return Ok(data.slice(PREFIX_BYTES..));
-            }
-            received.reserve(PREFIX_BYTES + length);
-        }
-        received.extend_from_slice(&data);
-        if let Some(length) = message_length(&received, bytes_max)?
-            && received.len() >= PREFIX_BYTES + length
-        {
-            received.advance(PREFIX_BYTES);
-            received.truncate(length);
-            return Ok(received.freeze());
-        }
-    }
-    // The error messages match grpc-go's.
-    Err(Status::unknown(if received.is_empty() { "EOF" } else { "unexpected EOF" }))
-}
+/// A codec for messages that stay encoded.
+pub(crate) struct Encoded;
 
-/// Converts a body error to a status. Anything but a `Status` means that the client disconnected.
-fn to_status(error: BoxError) -> Status {
-    match error.downcast::<Status>() {
-        Ok(status) => *status,
-        Err(error) => Status::new(Code::Cancelled, error.to_string()),
+impl Decoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        *BUFFER_SETTINGS
     }
 }
 
-/// The length of the message starting at these bytes, or `None` if its prefix is incomplete.
-///
-/// # Errors
-/// `ResourceExhausted` above `bytes_max`, or `Internal` if the compression flag is not 0. Return the status to the
-/// client.
-pub fn message_length(received: &[u8], bytes_max: usize) -> Result<Option<usize>, Status> {
-    let Some((flag, length)) = frame::prefix(received) else {
-        return Ok(None);
+impl Encoder for Encoded {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.put_slice(&message);
+        Ok(())
+    }
+}
+
+/// The encoded messages of a request. Stop at the first error, and respond with it.
+pub struct Requests {
+    messages: Streaming<Bytes>,
+    bytes_max: usize,
+}
+
+impl Requests {
+    /// Reads uncompressed messages of at most `bytes_max` bytes each.
+    pub fn new<B>(body: B, bytes_max: usize) -> Self
+    where
+        B: http_body::Body<Error: Into<crate::body::BoxError>> + Send + 'static,
+    {
+        Self { messages: Streaming::new_request(Encoded, body, None, Some(bytes_max)), bytes_max }
+    }
+
+    pub(crate) fn gzip(body: RequestBody, bytes_max: usize) -> Self {
+        let encoding = Some(CompressionEncoding::Gzip);
+        let messages = Streaming::new_request(Encoded, body, encoding, Some(bytes_max));
+        Self { messages, bytes_max }
+    }
+
+    /// The message of a call that has exactly one.
+    ///
+    /// # Errors
+    /// `ResourceExhausted` if it is too large, `Internal` for an invalid compression flag, or
+    /// `Unknown` if it is missing or truncated.
+    pub async fn single(mut self) -> Result<Bytes, Status> {
+        self.next().await.unwrap_or_else(|| Err(Status::unknown("EOF")))
+    }
+}
+
+impl Stream for Requests {
+    type Item = Result<Bytes, Status>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let bytes_max = self.bytes_max;
+        self.messages.poll_next_unpin(context).map_err(|status| as_in_grpc_go(status, bytes_max))
+    }
+}
+
+/// Translates one of tonic's framing errors, which differ only in their texts.
+fn as_in_grpc_go(status: Status, bytes_max: usize) -> Status {
+    let text = status.message();
+    let first_number = || {
+        let mut numbers = text.split(|character: char| !character.is_ascii_digit());
+        numbers.find_map(|digits| digits.parse::<usize>().ok()).unwrap_or_default()
     };
-    if length > bytes_max {
-        return Err(too_large(length, bytes_max));
-    }
-    match flag {
-        PLAIN => Ok(Some(length)),
-        COMPRESSED => {
-            Err(Status::internal("grpc: compressed flag set with identity or empty encoding"))
-        }
-        other => Err(Status::internal(format!("grpc: received unexpected payload format {other}"))),
+
+    if text.contains("decoded message length too large") {
+        too_large(first_number(), bytes_max)
+    } else if text.contains("with compressed-flag") {
+        Status::internal("grpc: compressed flag set with identity or empty encoding")
+    } else if text.contains("invalid compression flag") {
+        Status::internal(format!("grpc: received unexpected payload format {}", first_number()))
+    } else if text.contains("Unexpected EOF") {
+        Status::unknown("unexpected EOF")
+    } else if text.contains("decompressing: size limit") {
+        Status::resource_exhausted(format!(
+            "grpc: received message after decompression larger than max {bytes_max}"
+        ))
+    } else if text.contains("invalid gzip header") {
+        Status::internal("grpc: failed to decompress the message: gzip: invalid header")
+    } else {
+        status
     }
 }
 
@@ -148,8 +200,50 @@ fn decode_known_fields<Req: Message + Default>(message: &Bytes) -> Result<Req, p
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::io::Write;
+
+    use http_body_util::Full;
     use metastore_proto::etcdserverpb::PutRequest;
+    use tonic::Code;
+
+    use super::*;
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(bytes).and_then(|()| encoder.finish()).expect("a Vec accepts writes")
+    }
+
+    /// Also notices when an upgrade of tonic changes its texts.
+    #[tokio::test]
+    async fn framing_errors_match_grpc_go() {
+        let frame = |flag: u8, message: &[u8]| {
+            [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
+        };
+        let too_large = "grpc: received message larger than max (101 vs. 100)";
+        let not_negotiated = "grpc: compressed flag set with identity or empty encoding";
+        let bomb = "grpc: received message after decompression larger than max 100";
+        let not_gzip = "grpc: failed to decompress the message: gzip: invalid header";
+        let bad_flag = "grpc: received unexpected payload format 7";
+
+        for (is_gzip, body, expected) in [
+            (false, frame(0, &[0; 100]), Ok(100)),
+            (false, frame(0, &[0; 101]), Err((Code::ResourceExhausted, too_large))),
+            (false, frame(1, b""), Err((Code::Internal, not_negotiated))),
+            (false, frame(7, b""), Err((Code::Internal, bad_flag))),
+            (false, Vec::new(), Err((Code::Unknown, "EOF"))),
+            (false, frame(0, b"ab")[..6].to_vec(), Err((Code::Unknown, "unexpected EOF"))),
+            (true, frame(0, b"plain"), Ok(5)),
+            (true, frame(1, &gzip(&[0; 100])), Ok(100)),
+            (true, frame(1, &gzip(&[0; 101])), Err((Code::ResourceExhausted, bomb))),
+            (true, frame(1, b"this is not gzip"), Err((Code::Internal, not_gzip))),
+        ] {
+            let body = RequestBody::Local(Body::new(Full::new(Bytes::from(body))));
+            let read = if is_gzip { Requests::gzip } else { Requests::new::<RequestBody> };
+            let result = read(body, 100).single().await;
+            let actual = result.as_ref().map(Bytes::len);
+            assert_eq!(actual.map_err(|status| (status.code(), status.message())), expected);
+        }
+    }
 
     #[test]
     fn a_field_of_a_wrong_wire_type_counts_as_unknown() {

@@ -94,8 +94,12 @@ impl Traffic {
 pub struct ClientAddress(pub SocketAddr);
 
 /// Request extension that marks a TLS connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TlsMarker;
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TlsMarker {
+    /// The common name of the client's verified certificate, for logs. Only [`PeerCertificate`]
+    /// identifies a user.
+    pub common_name: Option<Arc<str>>,
+}
 
 /// Settings of the listener that accepted a connection.
 pub struct ClientEndpoint {
@@ -343,12 +347,11 @@ async fn serve_tls(
     let Some(AcceptedConnection { stream, common_name }) = tls.accept(stream, remote).await else {
         return Ok(());
     };
+    let is_authenticated = common_name.is_some() && endpoint.client_cert_auth;
+    let common_name = common_name.filter(|name| !name.is_empty()).map(Arc::<str>::from);
     let tls_extensions = Some(TlsExtensions {
-        certificate: common_name.filter(|_| endpoint.client_cert_auth).map(|name| {
-            PeerCertificate {
-                common_name: Some(name).filter(|name| !name.is_empty()).map(Arc::from),
-            }
-        }),
+        marker: TlsMarker { common_name: common_name.clone() },
+        certificate: is_authenticated.then_some(PeerCertificate { common_name }),
     });
     let negotiated = stream.get_ref().1.alpn_protocol();
     let negotiated = negotiated.map(|protocol| match protocol {
@@ -366,13 +369,14 @@ async fn serve_tls(
 
 /// The extensions added to requests on a TLS connection.
 struct TlsExtensions {
+    marker: TlsMarker,
     certificate: Option<PeerCertificate>,
 }
 
 impl TlsExtensions {
     fn add_to<B>(&self, request: &mut Request<B>) {
         let extensions = request.extensions_mut();
-        extensions.insert(TlsMarker);
+        extensions.insert(self.marker.clone());
         if let Some(certificate) = &self.certificate {
             extensions.insert(certificate.clone());
         }

@@ -6,18 +6,18 @@
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http::{Extensions, HeaderMap, HeaderValue, Method, Request, Response, header};
-use http_body::Body as HttpBody;
 use http_body_util::{BodyExt, Full};
 use metastore_proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use prost::Message;
 use tonic::body::Body;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use crate::body::{RequestBody, ResponseBody};
+use crate::call::Encoded;
 use crate::{frame, rpc};
 
 /// The headers with a client's credentials.
@@ -96,22 +96,23 @@ pub fn one_message(message: &impl Message) -> Body {
 
 /// The stream of response messages of a call.
 pub struct Responses {
-    body: ResponseBody,
-    received: BytesMut,
-    final_status: Option<Status>,
-    ended: bool,
+    /// `None` once the call has ended.
+    messages: Option<Streaming<Bytes>>,
+    /// The error of a call that failed without a body.
+    early_error: Option<Status>,
 }
 
 impl Responses {
     /// Reads the messages of an HTTP response.
     pub fn new(response: Response<ResponseBody>) -> Self {
         let (parts, body) = response.into_parts();
-        Self {
-            body,
-            received: BytesMut::new(),
-            final_status: Status::from_header_map(&parts.headers),
-            ended: false,
+        if let Some(status) = Status::from_header_map(&parts.headers) {
+            let early_error = (status.code() != Code::Ok).then_some(status);
+            return Self { messages: None, early_error };
         }
+
+        let messages = Streaming::new_response(Encoded, body, parts.status, None, Some(usize::MAX));
+        Self { messages: Some(messages), early_error: None }
     }
 
     /// The next message, or `None` when the call has ended successfully.
@@ -141,33 +142,15 @@ impl Stream for Responses {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = self.get_mut();
-        loop {
-            if let Some((_, message)) = frame::take_message(&mut this.received) {
-                return Poll::Ready(Some(Ok(message)));
-            }
-            if this.ended {
-                return Poll::Ready(None);
-            }
-            if let Some(status) = this.final_status.take() {
-                this.ended = true;
-                return Poll::Ready((status.code() != Code::Ok).then_some(Err(status)));
-            }
-            match ready!(Pin::new(&mut this.body).poll_frame(context)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.received.extend_from_slice(&data),
-                    Err(frame) => {
-                        this.final_status = frame
-                            .trailers_ref()
-                            .and_then(Status::from_header_map)
-                            .or_else(|| Some(Status::unknown("the call ended without a status")));
-                    }
-                },
-                Some(Err(status)) => this.final_status = Some(status),
-                None => {
-                    this.final_status = Some(Status::unknown("the call ended without a status"));
-                }
-            }
+        let Some(messages) = &mut this.messages else {
+            return Poll::Ready(this.early_error.take().map(Err));
+        };
+
+        let next = ready!(Pin::new(messages).poll_next(context));
+        if !matches!(next, Some(Ok(_))) {
+            this.messages = None;
         }
+        Poll::Ready(next)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The server side of gRPC: from a byte stream to a call and back.
 //!
 //! ```text
-//! stream ─► connection ─► ConnectionService ─► call: reads a message, responds with one
+//! stream ─► connection ─► ConnectionService ─► call: reads and writes messages, with tonic
 //!                          (the binary)    └─► counters::observe: counts a stream of messages
 //!
 //! in_process: calls from this process to its own services, without a socket

@@ -270,8 +270,13 @@ impl Keyspace {
     /// Rejects a request that would exceed the quota, and raises the NOSPACE alarm.
     ///
     /// # Errors
-    /// `database space exceeded`. The client must free space before it retries.
-    pub async fn check_quota(&self, cost: u64) -> Result<(), RequestError> {
+    /// `database space exceeded`: the client must free space before it retries. An auth error if
+    /// the client is not authenticated.
+    pub async fn check_quota(
+        &self,
+        cost: u64,
+        credentials: &Credentials,
+    ) -> Result<(), RequestError> {
         if cost == 0 || self.is_mirroring() {
             return Ok(());
         }
@@ -282,6 +287,8 @@ impl Keyspace {
         if self.state.space.has_room_for(cost) {
             return Ok(());
         }
+        // Unlike in etcd, an anonymous client cannot raise the alarm, which blocks all writes.
+        Box::pin(self.check_authenticated(credentials)).await?;
         match Box::pin(self.raise_no_space_if_full(cost)).await {
             Ok(false) => return Ok(()),
             Ok(true) => {}

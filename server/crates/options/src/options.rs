@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use metastore_network::ListenUrl;
+use metastore_telemetry::audit::AuditLevel;
 
 use super::feature_gates::FeatureGates;
 use super::value::{ClusterState, Engine, Kind, Value};
@@ -430,10 +431,10 @@ options! {
     cipher_suites: Vec<String> = O::new(G::Security, "cipher-suites", K::List, "", "TLS cipher suites.");
     tls_min_version: String = O::new(G::Security, "tls-min-version", K::Text, "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
     tls_max_version: String = O::new(G::Security, "tls-max-version", K::Text, "", "Maximum TLS version: TLS1.2 or TLS1.3.").when_empty("the newest");
-    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "*", "Allowed origins for CORS.")
-        .when_empty("every origin");
-    host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "*", "Allowed Host headers in HTTP requests without TLS.")
-        .when_empty("every host");
+    cors: Vec<String> = O::new(G::Security, "cors", K::UrlsOrWildcard, "", "Origins of foreign web pages that may read and write keys. `*` allows all, which is etcd's default.")
+        .when_empty("only the member's own web UI");
+    host_whitelist: Vec<String> = O::new(G::Security, "host-whitelist", K::Set, "", "Allowed Host headers in HTTP requests without TLS. `*` allows all, which is etcd's default.")
+        .when_empty("every host, except that browsers must use an IP address, a local name or an advertised one");
     // Auth
     auth_token: String = O::new(G::Auth, "auth-token", K::Text, "simple", "Token type: 'simple', or 'jwt,sign-method=…,pub-key=…,priv-key=…,ttl=…'.");
     bcrypt_cost: u64 = O::new(G::Auth, "bcrypt-cost", K::Unsigned, "10", "The bcrypt cost for passwords, 4 to 31; each increment doubles the hashing time.");
@@ -478,9 +479,10 @@ options! {
     snapshot_catchup_entries: Option<u64> [positive] = O::new(G::Features, "snapshot-catchup-entries", K::Unsigned, "5000", "Log entries to retain when a snapshot is taken, so that slow followers can catch up.").unit("entries").when_empty("0 = the default");
     // MetaStore
     engine: Engine = O::new(G::MetaStore, "engine", K::Choice(&["rocksdb", "memory"]), "rocksdb", "Storage engine: on disk in RocksDB, or in memory with the log and a snapshot file on disk.");
-    enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/.");
+    enable_http_api: bool = O::new(G::MetaStore, "enable-http-api", K::Boolean, "true", "Serve the plain HTTP API under /kv/. It needs the JSON gateway, --enable-grpc-gateway.");
     enable_ui: bool = O::new(G::MetaStore, "enable-ui", K::Boolean, "true", "Serve the web UI under /ui/. It needs the JSON gateway, --enable-grpc-gateway.");
     ui_read_only: bool = O::new(G::MetaStore, "ui-read-only", K::Boolean, "false", "Remove all write actions from the web UI under /ui/. Does not restrict the API.");
+    audit_level: Option<AuditLevel> [|level: String| AuditLevel::parse(&level)] = O::new(G::MetaStore, "audit-level", K::Choice(&["none", "admin", "writes", "reads"]), "admin", "Which calls get a line in the log: administrative calls, failed logins and denials; also writes; or also reads. Independent of --log-level.");
     enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send a watch its progress notification right after its client reads a prefix of the watched keys, or after the client's transaction on a watched key fails. This applies only to watches with progress notifications, on streams that have requested progress before. It makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
     client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is identified by its user name, or by its address if it is not authenticated.")

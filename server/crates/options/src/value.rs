@@ -123,6 +123,7 @@ impl Kind {
             Self::Signed => Value::Signed(parse_signed(text)?),
             Self::Duration => Value::Duration(parse_duration(text)?),
             Self::Urls => Value::Urls(ListenUrl::parse_list(text)?),
+            Self::UrlsOrWildcard if text.is_empty() => Value::List(Vec::new()),
             Self::UrlsOrWildcard if text == "*" => Value::List(vec![text.to_owned()]),
             Self::UrlsOrWildcard => {
                 Value::List(ListenUrl::parse_list(text)?.iter().map(ToString::to_string).collect())

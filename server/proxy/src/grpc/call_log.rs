@@ -17,7 +17,14 @@ use tonic::{Code, Status};
 
 use metastore_gateway::json;
 use metastore_grpc::counters::CODE_NAMES;
-use metastore_grpc::frame::take_message;
+use metastore_grpc::frame::PREFIX_BYTES;
+
+/// Removes and returns the first message of a copy of a body, or `None` if it is incomplete.
+fn take_message(received: &mut BytesMut) -> Option<Bytes> {
+    let [_, length @ ..] = received.first_chunk::<PREFIX_BYTES>()?;
+    let end = PREFIX_BYTES + u32::from_be_bytes(*length) as usize;
+    (received.len() >= end).then(|| received.split_to(end).freeze().split_off(PREFIX_BYTES))
+}
 
 /// Sender of a message.
 #[derive(Clone, Copy)]
@@ -125,7 +132,7 @@ impl LoggedBody {
 
     fn feed(&mut self, data: &[u8]) {
         self.buffer.extend_from_slice(data);
-        while let Some((_, message)) = take_message(&mut self.buffer) {
+        while let Some(message) = take_message(&mut self.buffer) {
             self.log.log_message(self.side, message);
         }
     }

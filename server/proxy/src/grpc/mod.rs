@@ -37,7 +37,7 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use metastore_client::{Cluster, DialOptions, forwarded_headers, trailers};
 use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
-use metastore_grpc::frame::{PLAIN, framed};
+use metastore_grpc::frame::framed;
 use metastore_grpc::precheck::{is_grpc, rejection};
 use metastore_grpc::{
     CallType, ConnectionService, RequestBody, ResponseBody, Rpc, Traffic, call, compression,
@@ -404,7 +404,7 @@ impl Proxy {
         let result = match rpc.call_type() {
             CallType::Unary => self.unary(rpc.path(), &headers, body).await.map(unary_response),
             CallType::ServerStream if rpc.path() == rpc::RANGE_STREAM.path() => {
-                match call::read_message(body, RECEIVE_BYTES_MAX).await {
+                match call::Requests::new(body, RECEIVE_BYTES_MAX).single().await {
                     Ok(message) => self.key_value.range_stream(&headers, message).await,
                     Err(status) => Err(status),
                 }
@@ -426,7 +426,7 @@ impl Proxy {
         headers: &HeaderMap,
         body: RequestBody,
     ) -> Result<Bytes, Status> {
-        let message = call::read_message(body, RECEIVE_BYTES_MAX).await?;
+        let message = call::Requests::new(body, RECEIVE_BYTES_MAX).single().await?;
         let key_value = &self.key_value;
         if path == rpc::RANGE.path() {
             return key_value.range(headers, message).await;
@@ -468,7 +468,7 @@ impl Proxy {
 
 fn unary_response(message: Bytes) -> Response<Body> {
     let frames =
-        [Ok(Frame::data(framed(PLAIN, &message))), trailers(&Status::ok("")).map(Frame::trailers)];
+        [Ok(Frame::data(framed(&message))), trailers(&Status::ok("")).map(Frame::trailers)];
     call::with_body(Body::new(StreamBody::new(futures::stream::iter(frames))))
 }
 

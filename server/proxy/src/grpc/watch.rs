@@ -19,10 +19,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
+use futures::StreamExt;
 use http::{HeaderMap, HeaderValue, Response};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::StreamBody;
 use metastore_client::{Cluster, needs_login, trailers};
 use metastore_grpc::RequestBody;
 use metastore_grpc::call;
@@ -271,7 +272,8 @@ impl WatchProxy {
         body: RequestBody,
         stream: Arc<ClientStream>,
     ) {
-        let mut requests = Requests::new(body);
+        let mut requests = call::Requests::new(body, RECEIVE_BYTES_MAX)
+            .map(|message| call::decode::<WatchRequest>(&message?));
         loop {
             let request = tokio::select! {
                 biased;
@@ -712,32 +714,6 @@ fn fragments(response: WatchResponse) -> Vec<WatchResponse> {
     let last = parts.last_mut().expect("parts is never empty");
     last.fragment = false;
     parts
-}
-
-/// The messages of a client's stream.
-struct Requests {
-    body: RequestBody,
-    received: BytesMut,
-}
-
-impl Requests {
-    fn new(body: RequestBody) -> Self {
-        Self { body, received: BytesMut::new() }
-    }
-
-    async fn next(&mut self) -> Option<Result<WatchRequest, Status>> {
-        loop {
-            if let Err(status) = call::message_length(&self.received, RECEIVE_BYTES_MAX) {
-                return Some(Err(status));
-            }
-            if let Some((_, message)) = frame::take_message(&mut self.received) {
-                return Some(call::decode(&message));
-            }
-            if let Ok(data) = self.body.frame().await?.ok()?.into_data() {
-                self.received.extend_from_slice(&data);
-            }
-        }
-    }
 }
 
 #[cfg(test)]

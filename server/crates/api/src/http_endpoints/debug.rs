@@ -1,40 +1,20 @@
 //! `/debug/vars` and, with `--enable-pprof`, `/debug/pprof/`.
 
-use http::{Method, Request, StatusCode};
-use metastore_grpc::http_response::{HttpResponse, method_not_allowed, not_found, text};
+use http::{Request, StatusCode};
+use metastore_grpc::http_response::{HttpResponse, text};
 use metastore_grpc::profiles;
 use metastore_member::Member;
 use metastore_proto::MemberId;
 use metastore_telemetry::metrics::process;
 use serde_json::json;
 
-/// The path prefix of these endpoints.
-pub(super) const PREFIX: &str = "/debug/";
-const VARIABLES_PATH: &str = "/debug/vars";
-
-/// Handles a request under [`PREFIX`].
-pub(super) async fn handle<B>(
-    member: &Member,
-    request: &Request<B>,
-    enable_pprof: bool,
-) -> HttpResponse {
-    let path = request.uri().path();
-    if path == VARIABLES_PATH {
-        return match *request.method() {
-            Method::GET => variables(member),
-            _ => method_not_allowed("GET"),
-        };
-    }
-    match path.strip_prefix(profiles::PATH) {
-        Some(profile) if enable_pprof => {
-            profiles::handle(profile, request.uri().query().unwrap_or_default()).await
-        }
-        _ => not_found(),
-    }
+pub(super) async fn profile(request: &Request<()>) -> HttpResponse {
+    let name = request.uri().path().strip_prefix(profiles::PATH).unwrap_or_default();
+    profiles::handle(name, request.uri().query().unwrap_or_default()).await
 }
 
 /// etcd's expvar variables, where MetaStore has an equivalent.
-fn variables(member: &Member) -> HttpResponse {
+pub(super) fn variables(member: &Member) -> HttpResponse {
     let status = member.replication.status();
     let to_etcd_index = |index: u64| index + 1;
     let applied = member.applied_index();

@@ -17,6 +17,8 @@ use metastore_proto::version;
 use metastore_telemetry::timestamp::timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::policy::{Callers, Flags, credentials};
+
 /// The version endpoint, on client and peer ports.
 pub const VERSION_PATH: &str = "/version";
 /// Path on a peer port that shows whether the cluster is being downgraded.
@@ -54,69 +56,80 @@ pub struct HttpMember {
     pub client_urls: Vec<String>,
 }
 
+/// The handler of an HTTP route. [`ROUTES`](crate::routes::ROUTES) has the paths.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each variant is named after its path")]
+pub enum Endpoint {
+    Health,
+    Metrics,
+    Version,
+    Variables,
+    Profiles,
+    Recent,
+    Prefixes,
+    Names,
+    Deletion,
+    History,
+    Members,
+    DowngradeEnabled,
+    RepairSource,
+    Probing,
+}
+
 /// A member's HTTP endpoints.
 #[derive(Clone)]
 pub struct HttpEndpoints {
     member: Arc<Member>,
-    enable_pprof: bool,
+    pub(crate) flags: Flags,
 }
 
 impl HttpEndpoints {
-    /// Creates the endpoints of `member`, including `/debug/pprof/` if `enable_pprof` is set.
-    pub const fn new(member: Arc<Member>, enable_pprof: bool) -> Self {
-        Self { member, enable_pprof }
+    /// Creates the endpoints of `member`.
+    pub const fn new(member: Arc<Member>, flags: Flags) -> Self {
+        Self { member, flags }
     }
 
-    /// Handles a request on a client port.
-    pub async fn handle_client<B>(&self, request: &Request<B>) -> HttpResponse {
-        match request.uri().path() {
-            VERSION_PATH if request.method() != Method::GET => method_not_allowed("GET"),
-            VERSION_PATH => self.version(),
-            path if path.starts_with(debug::PREFIX) => {
-                debug::handle(&self.member, request, self.enable_pprof).await
-            }
-            _ => match ui_data::handle(&self.member, request).await {
-                Some(response) => response,
-                None => self.handle_metrics(request).await,
-            },
-        }
+    /// Returns the error response if the client is not among `callers`.
+    pub async fn rejection(&self, callers: Callers, request: &Request<()>) -> Option<HttpResponse> {
+        let credentials = credentials(request.headers(), request.extensions());
+        let admitted = callers.admit(&self.member.keyspace, &credentials).await;
+        admitted.err().map(|error| ui_data::respond(Err(error.into())))
     }
 
-    /// Handles a request on a port of `--listen-metrics-urls`: health and metrics.
-    pub async fn handle_metrics<B>(&self, request: &Request<B>) -> HttpResponse {
-        if request.uri().path() == "/metrics" {
-            return metrics::handle(Arc::clone(&self.member)).await;
-        }
-        match health::handle(&self.member, request).await {
-            Some(response) => response,
-            None => not_found(),
-        }
-    }
-
-    /// Handles a request on a peer port.
-    pub async fn handle_peer<B>(&self, request: &Request<B>) -> HttpResponse {
-        let mut response = match request.uri().path() {
-            VERSION_PATH | DOWNGRADE_ENABLED_PATH | MEMBERS_PATH | REPAIR_SOURCE_PATH
-                if request.method() != Method::GET =>
-            {
-                method_not_allowed("GET")
-            }
-            VERSION_PATH => self.version(),
-            DOWNGRADE_ENABLED_PATH => self.downgrade_enabled(),
-            MEMBERS_PATH if request.headers().contains_key(LINEARIZABLE_HEADER) => {
-                self.linearizable_members().await
-            }
-            MEMBERS_PATH => self.members(),
-            REPAIR_SOURCE_PATH => {
-                let leader = self.member.find_repair_source().await;
-                text(StatusCode::OK, "application/json", serde_json::json!(leader).to_string())
-            }
-            "/raft/probing" => {
+    /// Handles a request that [`HttpEndpoints::rejection`] has let through.
+    pub async fn handle(&self, endpoint: Endpoint, request: &Request<()>) -> HttpResponse {
+        let member = &self.member;
+        match endpoint {
+            Endpoint::Health => health::handle(member, request).await.unwrap_or_else(not_found),
+            Endpoint::Metrics => metrics::handle(Arc::clone(member)).await,
+            Endpoint::Profiles => debug::profile(request).await,
+            Endpoint::Probing => {
                 let body = format!(r#"{{"OK":true,"Now":"{}"}}"#, timestamp(SystemTime::now()));
                 text(StatusCode::OK, PLAIN_TEXT, body + "\n")
             }
-            _ => not_found(),
-        };
+
+            _ if request.method() != Method::GET => method_not_allowed("GET"),
+            Endpoint::Version => self.version(),
+            Endpoint::Variables => debug::variables(member),
+            Endpoint::Recent => ui_data::respond(ui_data::recent(member, request).await),
+            Endpoint::Prefixes => ui_data::respond(ui_data::browse(member, request, true).await),
+            Endpoint::Names => ui_data::respond(ui_data::browse(member, request, false).await),
+            Endpoint::Deletion => ui_data::respond(ui_data::deletion(member, request).await),
+            Endpoint::History => ui_data::respond(ui_data::history(member, request).await),
+            Endpoint::DowngradeEnabled => self.downgrade_enabled(),
+            Endpoint::Members if request.headers().contains_key(LINEARIZABLE_HEADER) => {
+                self.linearizable_members().await
+            }
+            Endpoint::Members => self.members(),
+            Endpoint::RepairSource => {
+                let leader = member.find_repair_source().await;
+                text(StatusCode::OK, "application/json", serde_json::json!(leader).to_string())
+            }
+        }
+    }
+
+    /// Adds the headers that every response on a peer port has.
+    pub fn with_peer_headers(&self, mut response: HttpResponse) -> HttpResponse {
         let headers = response.headers_mut();
         if let Ok(id) = format!("{:x}", self.member.keyspace.cluster_id()).parse() {
             headers.insert(CLUSTER_ID_HEADER, id);

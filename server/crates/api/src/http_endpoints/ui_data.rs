@@ -1,12 +1,10 @@
 //! Data for the web UI that no etcd RPC provides: `/recent.json`, `/prefixes.json`, `/names.json`, `/deletion.json` and
 //! `/history.json`.
 
-use std::sync::Arc;
-
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::{Method, Request, StatusCode, header};
-use metastore_grpc::http_response::{HttpResponse, method_not_allowed, text};
+use http::{Request, StatusCode, header};
+use metastore_grpc::http_response::{HttpResponse, text};
 use metastore_member::Member;
 use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
@@ -16,13 +14,9 @@ use serde_json::{Value, json};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Code;
 
-use crate::admission::credentials;
+use crate::audit::Audit;
+use crate::policy::credentials;
 
-const RECENT_PATH: &str = "/recent.json";
-const PREFIXES_PATH: &str = "/prefixes.json";
-const NAMES_PATH: &str = "/names.json";
-const DELETION_PATH: &str = "/deletion.json";
-const HISTORY_PATH: &str = "/history.json";
 /// Maximum prefixes per response.
 const PREFIXES_MAX: usize = 1000;
 /// Maximum key names per response.
@@ -30,21 +24,7 @@ const NAMES_MAX: usize = 100;
 /// Limits concurrent key scans, so that they do not starve other clients of disk I/O.
 static SCAN_PERMITS: Semaphore = Semaphore::const_new(2);
 
-/// Handles a request for web UI data. Returns `None` for other paths.
-pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Option<HttpResponse> {
-    let path = request.uri().path();
-    if ![RECENT_PATH, PREFIXES_PATH, NAMES_PATH, DELETION_PATH, HISTORY_PATH].contains(&path) {
-        return None;
-    }
-    if request.method() != Method::GET {
-        return Some(method_not_allowed("GET"));
-    }
-    let result = match path {
-        RECENT_PATH => recent(member, request).await,
-        DELETION_PATH => deletion(member, request).await,
-        HISTORY_PATH => history(member, request).await,
-        _ => browse(member, request).await,
-    };
+pub(super) fn respond(result: Result<Value, RequestError>) -> HttpResponse {
     let (status, body) = match result {
         Ok(body) => (StatusCode::OK, body),
         Err(error) => error_response(error),
@@ -57,7 +37,7 @@ pub(super) async fn handle<B>(member: &Arc<Member>, request: &Request<B>) -> Opt
         let scheme = header::HeaderValue::from_static("Bearer");
         headers.insert(header::WWW_AUTHENTICATE, scheme);
     }
-    Some(response)
+    response
 }
 
 /// Decodes a query parameter. Empty if it is missing or invalid.
@@ -68,19 +48,27 @@ fn parameter<B>(request: &Request<B>, name: &str) -> Vec<u8> {
     value.unwrap_or_default().into()
 }
 
-async fn recent<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+pub(super) async fn recent<B>(
+    member: &Member,
+    request: &Request<B>,
+) -> Result<Value, RequestError> {
     let credentials = credentials(request.headers(), request.extensions());
     // Allow anonymous clients: logging in needs a quorum, and the status must remain visible when quorum is lost.
-    let is_anonymous = match member.keyspace.check_authenticated(&credentials).await {
-        Err(EtcdError::UserEmpty) => true,
-        checked => checked.map(|()| false)?,
-    };
+    // Until the member is ready, it may not even know that authentication is enabled.
+    let is_ready = *member.ready.borrow();
+    let is_anonymous = !is_ready
+        || match member.keyspace.check_authenticated(&credentials).await {
+            Err(EtcdError::UserEmpty) => true,
+            checked => checked.map(|()| false)?,
+        };
+
     let seconds = String::from_utf8(parameter(request, "seconds")).ok();
     let seconds = seconds.and_then(|seconds| seconds.parse().ok());
     // Without the `seconds` parameter, return all the recent activity that the members have retained.
     let mut recent = member.cluster_overview(seconds.unwrap_or(u32::MAX), is_anonymous).await?;
     recent["is_anonymous"] = is_anonymous.into();
-    recent["is_admin"] = member.keyspace.check_admin(&credentials).await.is_ok().into();
+    let is_admin = !is_anonymous && member.keyspace.check_admin(&credentials).await.is_ok();
+    recent["is_admin"] = is_admin.into();
     Ok(recent)
 }
 
@@ -92,6 +80,7 @@ async fn read_authorized<B, T>(
     range_end: &[u8],
     read: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, RequestError> {
+    Audit::record_read(request, key, range_end);
     let credentials = credentials(request.headers(), request.extensions());
     let identity = member
         .keyspace
@@ -103,7 +92,10 @@ async fn read_authorized<B, T>(
 }
 
 /// Returns the revision that deleted a key, if the client may read that key.
-async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+pub(super) async fn deletion<B>(
+    member: &Member,
+    request: &Request<B>,
+) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
     let read = async { Ok(member.keyspace.reader().deletion_revision(&key)?) };
     let revision = read_authorized(member, request, &key, b"", read).await?;
@@ -111,7 +103,10 @@ async fn deletion<B>(member: &Member, request: &Request<B>) -> Result<Value, Req
 }
 
 /// Returns a key's archived history, if the client may read that key.
-async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+pub(super) async fn history<B>(
+    member: &Member,
+    request: &Request<B>,
+) -> Result<Value, RequestError> {
     let key = parameter(request, "key");
     let before = String::from_utf8_lossy(&parameter(request, "before")).parse().unwrap_or(0);
     let read = async {
@@ -140,10 +135,14 @@ async fn history<B>(member: &Member, request: &Request<B>) -> Result<Value, Requ
 }
 
 /// Lists the child prefixes or key names under a prefix, if the client may read the whole prefix.
-async fn browse<B>(member: &Member, request: &Request<B>) -> Result<Value, RequestError> {
+pub(super) async fn browse<B>(
+    member: &Member,
+    request: &Request<B>,
+    wants_prefixes: bool,
+) -> Result<Value, RequestError> {
     let prefix = parameter(request, "prefix");
     let key: &[u8] = if prefix.is_empty() { b"\0" } else { &prefix };
-    let read = scan(member, request, prefix.clone());
+    let read = scan(member, request, prefix.clone(), wants_prefixes);
     read_authorized(member, request, key, &prefix_end(&prefix), read).await
 }
 
@@ -151,12 +150,12 @@ async fn scan<B>(
     member: &Member,
     request: &Request<B>,
     prefix: Vec<u8>,
+    wants_prefixes: bool,
 ) -> Result<Value, RequestError> {
     let after = parameter(request, "after");
     let words = parameter(request, "words").to_ascii_lowercase();
     let permit = SCAN_PERMITS.acquire().await.map_err(|_| EtcdError::Stopped)?;
     let reader = member.keyspace.reader();
-    let wants_prefixes = request.uri().path() == PREFIXES_PATH;
     // The web UI cancels its search request on each keystroke. That drops `_receiver`, which stops the key search.
     let (sender, _receiver) = oneshot::channel::<()>();
     let work = tokio::task::spawn_blocking(move || {

@@ -1,6 +1,7 @@
 //! The JSON gateway: etcd's API as HTTP and JSON under `/v3/`. Responses match etcd's grpc-gateway byte for byte.
 //!
-//! Each request is translated into an in-process gRPC call, with the credentials from its headers.
+//! Each request is translated into an in-process gRPC call, with its headers' credentials and its
+//! extensions. The caller removes a client certificate that must not be used.
 //!
 //! * `routes`: the mapping from paths to RPCs.
 //! * `transcode`: JSON to protobuf and back.
@@ -18,11 +19,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, FusedFuture as _};
 use futures::{FutureExt as _, Stream, StreamExt};
-use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use http::{header, request};
 use http_body_util::{BodyExt, Full, StreamBody};
-use metastore_grpc::connection::ClientAddress;
-use metastore_grpc::frame::{PLAIN, framed};
+use metastore_grpc::frame::framed;
 use metastore_grpc::in_process::{InProcessClient, LocalService, Responses, streamed};
 use metastore_grpc::{CallType, RequestBody, ResponseBody, call, http_response};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
@@ -122,15 +122,10 @@ impl<S: LocalService> Gateway<S> {
         parts: &request::Parts,
         body: RequestBody,
     ) -> Result<Response<ResponseBody>, Status> {
-        // The client's certificate is ignored here, as in etcd.
-        let mut extensions = Extensions::new();
-        if let Some(address) = parts.extensions.get::<ClientAddress>() {
-            extensions.insert(*address);
-        }
         let client = InProcessClient::new(
             self.services.clone(),
             extract_metadata(&parts.headers),
-            extensions,
+            parts.extensions.clone(),
         );
         if route.rpc.call_type() == CallType::BidiStream {
             let permit = self.acquire_permit().await;
@@ -140,7 +135,7 @@ impl<S: LocalService> Gateway<S> {
         }
         let message = self.read_message(route, parts, body).await?;
         let permit = self.acquire_permit().await;
-        let body = tonic::body::Body::new(Full::new(framed(PLAIN, &message)));
+        let body = tonic::body::Body::new(Full::new(framed(&message)));
         let mut responses = client.call(route.rpc.path(), body).await;
         if route.rpc.call_type() == CallType::ServerStream {
             return Ok(stream_lines(route, responses, None, permit).await);
@@ -218,7 +213,7 @@ impl<S: LocalService> Gateway<S> {
             let failure = loop {
                 match buffer.next_message(&route.input) {
                     Ok(Some(message)) => {
-                        yield framed(PLAIN, &message);
+                        yield framed(&message);
                         continue;
                     }
                     Ok(None) => {}

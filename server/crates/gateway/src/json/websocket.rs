@@ -9,7 +9,6 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header
 use http_body_util::BodyExt;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use metastore_grpc::connection::ClientAddress;
 use metastore_grpc::in_process::{LocalService, streamed};
 use metastore_grpc::{RequestBody, ResponseBody, http_response};
 use sha1::{Digest, Sha1};
@@ -74,8 +73,8 @@ pub fn upgrade<S: LocalService>(
         .headers()
         .get(header::SEC_WEBSOCKET_PROTOCOL)
         .is_some_and(|protocol| protocol.as_bytes().starts_with(b"Bearer"));
-    let gateway_request = inner_request(&request);
     let upgraded = hyper::upgrade::on(&mut request);
+    let gateway_request = inner_request(&request);
     tokio::spawn(async move {
         match upgraded.await {
             Ok(upgraded) => serve(gateway, gateway_request, upgraded).await,
@@ -101,10 +100,8 @@ fn inner_request(request: &Request<RequestBody>) -> Request<()> {
     let mut inner = Request::new(());
     *inner.method_mut() = Method::POST;
     *inner.uri_mut() = request.uri().clone();
+    *inner.extensions_mut() = request.extensions().clone();
     inner.extensions_mut().insert(StreamingBodyMarker);
-    if let Some(address) = request.extensions().get::<ClientAddress>() {
-        inner.extensions_mut().insert(*address);
-    }
     let headers = request.headers();
     let protocol_token = headers
         .get(header::SEC_WEBSOCKET_PROTOCOL)

@@ -32,7 +32,6 @@ use crate::{Limits, content_length, header_values};
 
 const KEYS_PATH: &str = "/kv";
 const KEY_PREFIX: &str = "/kv/";
-const LEASES_PATH: &str = "/leases";
 const LEASE_PREFIX: &str = "/leases/";
 const OPENAPI_PATH: &str = "/openapi.json";
 const OPENAPI_SPEC: &str = include_str!("../../../../../docs/reference/openapi.json");
@@ -48,15 +47,6 @@ const EXPOSED_HEADERS: &str = "etag, link, location, metastore-revision, metasto
                                metastore-lease-ttl";
 
 type HandlerResult = Result<Response<ResponseBody>, Problem>;
-
-/// Whether a path belongs to the plain HTTP API.
-pub fn is_api_path(path: &str) -> bool {
-    path == KEYS_PATH
-        || path == LEASES_PATH
-        || path == OPENAPI_PATH
-        || path.starts_with(KEY_PREFIX)
-        || path.starts_with(LEASE_PREFIX)
-}
 
 /// Adds the CORS headers that list the API's request and response headers.
 pub fn add_cors_headers(headers: &mut HeaderMap) {
@@ -84,7 +74,7 @@ impl<S: LocalService> PlainApi<S> {
         Self { services, limits }
     }
 
-    /// Handles a request whose path satisfies [`is_api_path`].
+    /// Handles a request for `/kv`, `/leases`, a path below them, or `/openapi.json`.
     pub async fn call(&self, request: Request<RequestBody>) -> Response<ResponseBody> {
         let (parts, body) = request.into_parts();
         let context = RequestContext {
@@ -212,7 +202,7 @@ mod tests {
                 call::failure(EtcdError::Timeout.into())
             } else {
                 assert_eq!(request.uri().path(), rpc::LEASE_GRANT.path());
-                call::success(bytes::Bytes::from_static(&[0; 5]))
+                call::success(())
             };
             Box::pin(async { response })
         }

@@ -1,0 +1,260 @@
+//! The audit log.
+
+#![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
+
+use std::fs::{self, OpenOptions};
+use std::io::{BufRead, BufReader};
+use std::process::Command;
+use std::time::Duration;
+
+use metastore_grpc::in_process::one_message;
+use metastore_grpc::rpc;
+use metastore_proto::etcdserverpb as pb;
+use metastore_proto::v3lockpb::LockRequest;
+use metastore_tests::raw_http::HttpRequest;
+use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
+use serde_json::{Value, json};
+
+use crate::access::{MutualTls, PASSWORD, call, enable_authentication, log_in, send};
+use crate::gateway::with_test_timeout;
+use crate::support::{delete, put_txn, start_with_flags, wait_for_log};
+
+const DROPPED: &str = "metastore_audit_lines_dropped_total";
+const VALUE: &str = "classified";
+
+/// Reads a member's audit lines, each of them once.
+struct AuditLog<'a> {
+    member: &'a Member,
+    read: usize,
+}
+
+impl<'a> AuditLog<'a> {
+    async fn skipping_earlier_lines(member: &'a Member) -> Self {
+        let mut log = Self { member, read: 0 };
+        log.take().await;
+        log
+    }
+
+    /// The new lines. A rejected request marks their end, because they are written in order.
+    async fn take(&mut self) -> Vec<Value> {
+        let marker = HttpRequest::new("POST", "/marker").header("Origin", "http://a.example");
+        assert_eq!(marker.send(&self.member.address()).await.status, 403);
+
+        let lines = eventually("the marker is logged", Duration::from_secs(30), || async {
+            let log = self.member.log();
+            let lines = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            let lines = lines.filter(|line| line["msg"] == "audit").skip(self.read);
+            let mut lines: Vec<_> = lines.collect();
+            let is_complete = lines.pop().is_some_and(|line| line["http"] == "POST /marker");
+            is_complete.then_some(lines).ok_or_else(String::new)
+        })
+        .await;
+        self.read += lines.len() + 1;
+        lines
+    }
+
+    /// Asserts that there is one new line for each of `expected`, with at least its fields.
+    async fn expect(&mut self, expected: &[Value]) {
+        let lines = self.take().await;
+        assert_eq!(lines.len(), expected.len(), "{lines:#?}");
+        for (line, expected) in lines.iter().zip(expected) {
+            for (name, value) in expected.as_object().unwrap() {
+                assert_eq!(line[name], *value, "{name} in {line}");
+            }
+            assert!(line["remote"].as_str().unwrap().starts_with("127.0.0.1:"), "{line}");
+            assert!(line["duration_ms"].is_number() && line["ts"].is_string(), "{line}");
+        }
+    }
+}
+
+fn put(key: &'static str) -> tonic::body::Body {
+    one_message(&pb::PutRequest { key: key.into(), value: VALUE.into(), ..Default::default() })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn by_default_administrative_calls_failed_logins_and_denials_are_logged() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--bcrypt-cost=4"]).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+
+        let (root, nobody) = (log_in(&client, "root").await, log_in(&client, "nobody").await);
+        call(&client, &rpc::PUT, Some(&root), put("key")).await.unwrap();
+        log.expect(&[]).await;
+
+        let login = pb::AuthenticateRequest { name: "root".into(), password: VALUE.into() };
+        call(&client, &rpc::AUTHENTICATE, None, one_message(&login)).await.unwrap_err();
+        call(&client, &rpc::PUT, Some(&nobody), put("key")).await.unwrap_err();
+        call(&client, &rpc::SNAPSHOT, None, one_message(&())).await.unwrap_err();
+        let create = pb::WatchCreateRequest { key: "key".into(), ..Default::default() };
+        let watch = one_message(&pb::WatchRequest::create(create));
+        call(&client, &rpc::WATCH, Some(&nobody), watch).await.unwrap();
+        for path in ["/kv/key", "/deletion.json?key=key"] {
+            let request = HttpRequest::new("GET", path).header("Authorization", &nobody);
+            assert_eq!(request.send(&member.address()).await.status, 403);
+        }
+        let denied = |op| {
+            json!({"user": "nobody", "keys": [{"op": op, "key": "key"}], "result": "PermissionDenied"})
+        };
+        log.expect(&[
+            json!({"user": "root", "rpc": rpc::AUTHENTICATE.path(), "result": "InvalidArgument"}),
+            denied("put"),
+            json!({"user": null, "rpc": rpc::SNAPSHOT.path(), "error": "etcdserver: user name is empty"}),
+            denied("watch"),
+            denied("get"),
+            denied("get"),
+        ])
+        .await;
+
+        let grant = pb::AuthUserGrantRoleRequest { user: "nobody".into(), role: "root".into() };
+        call(&client, &rpc::USER_GRANT_ROLE, Some(&root), one_message(&grant)).await.unwrap();
+        call(&client, &rpc::SNAPSHOT, Some(&root), one_message(&())).await.unwrap();
+        call(&client, &rpc::AUTH_DISABLE, Some(&nobody), one_message(&())).await.unwrap();
+        log.expect(&[
+            json!({"user": "root", "request": {"user": "nobody", "role": "root"}, "result": "OK"}),
+            json!({"user": "root", "rpc": rpc::SNAPSHOT.path(), "result": "OK"}),
+            json!({"user": "nobody", "rpc": rpc::AUTH_DISABLE.path(), "result": "OK"}),
+        ])
+        .await;
+
+        for secret in [VALUE, PASSWORD, &root, &nobody] {
+            assert!(!member.log().contains(secret), "{secret}");
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_write_has_one_line_whichever_way_it_arrives() {
+    with_test_timeout(async {
+        let tls = MutualTls::new();
+        let builder = tls.add_to(MemberBuilder::new(Binary::MetaStore));
+        let member = builder.flags(&["--audit-level=writes", "--log-format=console"]).start().await;
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+        let certificate = tls.config("alice");
+        let client = Client::tls(&tls.address, certificate.clone());
+        let http = async |request| send(&tls.address, Some(&certificate), &request).await;
+
+        client.put("a", VALUE).await.unwrap();
+        client.get("a").await.unwrap();
+        http(HttpRequest::new("POST", "/v3/kv/put").body(r#"{"key":"Yg=="}"#)).await;
+        // This grants a lease too.
+        http(HttpRequest::new("PUT", "/kv/c?ttl=60").body(VALUE)).await;
+        http(HttpRequest::new("GET", "/kv/c")).await;
+        http(HttpRequest::new("DELETE", "/kv?prefix=c")).await;
+        let lock = LockRequest { name: "lock".into(), lease: 0 };
+        call(&client, &rpc::LOCK, None, one_message(&lock)).await.unwrap();
+
+        let put = |key| json!([{"op": "put", "key": key}]);
+        let deleted = json!([{"op": "delete", "key": "c", "range_end": "d", "deleted": 1}]);
+        log.expect(&[
+            json!({"certificate": "alice", "via": "grpc", "keys": put("a"), "revision": 2}),
+            json!({"certificate": "alice", "via": "gateway", "keys": put("b"), "revision": 3}),
+            json!({"certificate": "alice", "http": "PUT /kv/c", "rpc": rpc::PUT.path(), "revision": 4}),
+            json!({"via": "http", "keys": deleted, "result": "OK", "revision": 5}),
+            json!({"rpc": rpc::LOCK.path(), "request": {"name": "lock"}, "revision": 6}),
+        ])
+        .await;
+        assert!(!member.log().contains(VALUE));
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_shows_the_branch_that_ran_however_large_its_values_are() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--audit-level=reads"]).await;
+        let client = member.client();
+        client.put("a", VALUE).await.unwrap();
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+
+        let operation = |request| pb::RequestOp { request: Some(request) };
+        let large = vec![0; 100_000].into();
+        let large = pb::PutRequest { key: b"\xff"[..].into(), value: large, ..Default::default() };
+        let deletion = pb::DeleteRangeRequest { key: "a".into(), ..Default::default() };
+        let txn = pb::TxnRequest {
+            compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
+            failure: vec![
+                operation(pb::request_op::Request::RequestPut(large)),
+                operation(pb::request_op::Request::RequestDeleteRange(deletion)),
+            ],
+            ..put_txn(["skipped".to_owned()].into_iter(), 0)
+        };
+        client.kv.clone().txn(txn).await.unwrap();
+        client.get("a").await.unwrap();
+
+        let keys = json!([
+            {"op": "compare", "key": "a"},
+            {"op": "put", "key": "%FF"},
+            {"op": "delete", "key": "a", "deleted": 1},
+        ]);
+        log.expect(&[json!({"keys": keys}), json!({"keys": [{"op": "get", "key": "a"}]})]).await;
+    })
+    .await;
+}
+
+/// The deletion may be applied when the quorum returns.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_write_is_logged_even_if_its_client_gives_up() {
+    with_test_timeout(async {
+        let mut cluster =
+            Cluster::start_with(Binary::MetaStore, 2, &["--audit-level=writes"]).await;
+        cluster.members[1].pause();
+        let member = &cluster.members[0];
+
+        let client = Client::with_timeout(&member.endpoint(), Duration::from_secs(2));
+        let request = pb::DeleteRangeRequest { key: "abandoned".into(), ..Default::default() };
+        client.kv.clone().delete_range(request).await.unwrap_err();
+        wait_for_log(member, &[r#""msg":"audit""#, "abandoned", "Canceled"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stalled_output_drops_lines_and_reports_it() {
+    with_test_timeout(async {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pipe");
+        assert!(Command::new("mkfifo").arg(&path).status().unwrap().success());
+        let pipe = OpenOptions::new().read(true).write(true).open(&path).unwrap();
+        let outputs = format!("--log-outputs=stderr,{}", path.display());
+        let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes", &outputs]).await;
+
+        // Each of these characters is logged as nine.
+        let txn = put_txn((0..128).map(|number| format!("{number}{}", "€".repeat(340))), 0);
+        while member.metric(DROPPED) == 0.0 {
+            member.client().kv.txn(txn.clone()).await.unwrap();
+        }
+
+        let read = tokio::task::spawn_blocking(move || {
+            BufReader::new(&pipe).lines().any(|line| line.unwrap().contains("dropped log lines"))
+        });
+        assert!(read.await.unwrap());
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn the_guide_finds_who_deleted_a_prefix() {
+    with_test_timeout(async {
+        let tls = MutualTls::new();
+        let builder = tls.add_to(MemberBuilder::new(Binary::MetaStore));
+        let member = builder.flag("--audit-level=writes").start().await;
+        let client = |name| Client::tls(&tls.address, tls.config(name));
+        client("alice").put("/app/config", VALUE).await.unwrap();
+        delete(&client("bob"), "/api/", "/api0").await;
+        delete(&client("mallory"), "/app/", "/app0").await;
+        wait_for_log(&member, &["mallory"]).await;
+
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("a.log"), member.log()).unwrap();
+        let guide = include_str!("../../docs/audit-log.md");
+        let command = guide.split("```sh\n").nth(1).unwrap().split("```").next().unwrap();
+        let output = Command::new("sh").args(["-c", command]).current_dir(&directory).output();
+        let line: Value = serde_json::from_slice(&output.unwrap().stdout).unwrap();
+        assert_eq!(line["certificate"], "mallory");
+    })
+    .await;
+}
