@@ -440,6 +440,7 @@ async fn users_and_permissions_are_mirrored() {
         let flags = [
             format!("--mirror-endpoints={}", source.endpoint()),
             "--mirror-user=root".to_owned(),
+            "--mirror-allow-anonymous-clients".to_owned(),
             format!("--mirror-password-file={}", password_file.display()),
         ];
         let flags = flags.each_ref().map(String::as_str);

@@ -5,6 +5,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod authentication;
+mod credentials;
 mod discovery;
 mod listeners;
 mod openssl;

@@ -85,12 +85,20 @@ spec:
               bootstrap:
                 default:
                   new: {}
-                description: Source of the initial data. Immutable, except that `restore` may be removed.
+                description: |-
+                  Source of the initial data. Immutable, except that `restore` may be removed and
+                  `mirror.allowAnonymousClients` may change.
                 properties:
                   mirror:
                     description: "Live migration: mirrors a running etcd, which receives all writes until a `cutover` MetaStoreTask."
                     nullable: true
                     properties:
+                      allowAnonymousClients:
+                        default: false
+                        description: |-
+                          Allows `tlsSecretRef` although this cluster accepts clients or peers without a certificate.
+                          Anyone who can reach this cluster can then read and write etcd. Mutable.
+                        type: boolean
                       endpoints:
                         description: |-
                           Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use etcd's client Service,
@@ -1821,13 +1829,14 @@ spec:
               message: "replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it"
               rule: self.replicas in [1, 3, 5, 7]
             - fieldPath: .bootstrap
-              message: "bootstrap is immutable, except that restore may be removed: create a new cluster instead"
-              rule: >-
-                self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) &&
-                has(self.bootstrap.new))
+              message: "bootstrap is immutable, except that restore may be removed and mirror.allowAnonymousClients may change: create a new cluster instead"
+              rule: "self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))"
             - fieldPath: .auth.rootSecretRef
               message: auth.rootSecretRef must reference the root password of the source cluster
               rule: "!has(self.bootstrap.mirror) || !self.auth.enabled || has(self.auth.rootSecretRef)"
+            - fieldPath: .bootstrap.mirror.tlsSecretRef
+              message: "anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients"
+              rule: "!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (self.tls.client.mode == 'Required' && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')"
             - fieldPath: .tls.peer.mode
               message: "auth.enabled needs TLS between members: set tls.peer.mode to Required, too"
               rule: "!self.auth.enabled || self.tls.peer.mode != 'Disabled'"

@@ -345,6 +345,8 @@ async fn no_route_lends_the_root_password_of_a_mirror() {
         let builder = MemberBuilder::new(Binary::MetaStore).flags(&[
             format!("--mirror-endpoints={}", source.endpoint()),
             "--mirror-user=root".to_owned(),
+            // The peer port is plaintext. The client routes must be closed all the same.
+            "--mirror-allow-anonymous-clients".to_owned(),
             format!("--mirror-password-file={}", password_file.display()),
         ]);
         let mut target = Target::spawn(builder, false);

@@ -75,8 +75,9 @@ use crate::shared::{LocalReference, RetainPolicy};
 )]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.replicas in [1, 3, 5, 7]").message("replicas must be 1, 3, 5 or 7: an even number survives no more failures than the odd number below it").field_path(".replicas"))]
-#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new))").message("bootstrap is immutable, except that restore may be removed: create a new cluster instead").field_path(".bootstrap"))]
+#[x_kube(validation = Rule::new("self.bootstrap == oldSelf.bootstrap || (has(oldSelf.bootstrap.restore) && has(self.bootstrap.new)) || (has(self.bootstrap.mirror) && has(oldSelf.bootstrap.mirror) && self.bootstrap.mirror.endpoints == oldSelf.bootstrap.mirror.endpoints && (has(self.bootstrap.mirror.tlsSecretRef) ? self.bootstrap.mirror.tlsSecretRef.name : '') == (has(oldSelf.bootstrap.mirror.tlsSecretRef) ? oldSelf.bootstrap.mirror.tlsSecretRef.name : ''))").message("bootstrap is immutable, except that restore may be removed and mirror.allowAnonymousClients may change: create a new cluster instead").field_path(".bootstrap"))]
 #[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !self.auth.enabled || has(self.auth.rootSecretRef)").message("auth.rootSecretRef must reference the root password of the source cluster").field_path(".auth.rootSecretRef"))]
+#[x_kube(validation = Rule::new("!has(self.bootstrap.mirror) || !has(self.bootstrap.mirror.tlsSecretRef) || self.bootstrap.mirror.allowAnonymousClients || (self.tls.client.mode == 'Required' && self.tls.client.clientAuth && self.tls.peer.mode == 'Required')").message("anonymous clients could use bootstrap.mirror.tlsSecretRef to read and write the source cluster: set tls.client.mode and tls.peer.mode to Required and tls.client.clientAuth to true, or accept the risk with bootstrap.mirror.allowAnonymousClients").field_path(".bootstrap.mirror.tlsSecretRef"))]
 #[x_kube(validation = Rule::new("!self.auth.enabled || self.tls.peer.mode != 'Disabled'").message("auth.enabled needs TLS between members: set tls.peer.mode to Required, too").field_path(".tls.peer.mode"))]
 #[x_kube(validation = Rule::new("self.clusterDomain == oldSelf.clusterDomain").message("clusterDomain is immutable: it is part of the members' addresses").field_path(".clusterDomain"))]
 #[x_kube(validation = Rule::new("!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)").message("replicas cannot change while the cluster is hibernated: no member is running").field_path(".replicas"))]
@@ -109,7 +110,8 @@ pub struct ClusterSpec {
     #[serde(default)]
     #[schemars(length(max = 253))]
     pub cluster_domain: String,
-    /// Source of the initial data. Immutable, except that `restore` may be removed.
+    /// Source of the initial data. Immutable, except that `restore` may be removed and
+    /// `mirror.allowAnonymousClients` may change.
     #[serde(default)]
     pub bootstrap: BootstrapSpec,
     /// The volume of each member.
@@ -327,6 +329,18 @@ pub struct BootstrapSpec {
     pub mirror: Option<MirrorBootstrap>,
 }
 
+impl BootstrapSpec {
+    /// Whether the CRD allows an update from this value to `new`.
+    pub fn may_change_to(&self, new: &Self) -> bool {
+        match (&self.mirror, &new.mirror) {
+            (Some(old), Some(new)) => {
+                old.endpoints == new.endpoints && old.tls_secret_ref == new.tls_secret_ref
+            }
+            _ => self == new || (self.restore.is_some() && new.empty.is_some()),
+        }
+    }
+}
+
 impl Default for BootstrapSpec {
     fn default() -> Self {
         Self { empty: Some(NewBootstrap {}), restore: None, mirror: None }
@@ -346,6 +360,10 @@ pub struct MirrorBootstrap {
     /// image's CAs and no client certificate is sent. Not needed after the cutover.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls_secret_ref: Option<LocalReference>,
+    /// Allows `tlsSecretRef` although this cluster accepts clients or peers without a certificate.
+    /// Anyone who can reach this cluster can then read and write etcd. Mutable.
+    #[serde(default)]
+    pub allow_anonymous_clients: bool,
 }
 
 /// An empty cluster. It has no settings.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use kube_cel::{ErrorKind, Validator};
 use metastore_operator_api::{ClusterSpec, definitions, root_schema};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 /// A test case for one rule.
@@ -173,6 +174,12 @@ fn cases() -> Vec<Case> {
             "auth.rootSecretRef must reference the root password",
             json!({"bootstrap": {"mirror": {"endpoints": ["x"]}}, "auth": {"enabled": true, "rootSecretRef": a}}),
             json!({"bootstrap": {"mirror": {"endpoints": ["x"]}}, "auth": {"enabled": true}}),
+        ),
+        rule_case(
+            CLUSTER,
+            "anonymous clients could use bootstrap.mirror.tlsSecretRef",
+            json!({"bootstrap": {"mirror": {"endpoints": ["x"], "tlsSecretRef": a}}, "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": operator_ca}}),
+            json!({"bootstrap": {"mirror": {"endpoints": ["x"], "tlsSecretRef": a}}}),
         ),
         rule_case(
             CLUSTER,
@@ -416,6 +423,39 @@ fn every_rule_has_a_test_case() {
         }
     }
     assert_eq!(rules, cases.len(), "a test case matches no rule");
+}
+
+/// `bootstrap.mirror` stays after the cutover, so the opt-out must be available later, too.
+#[test]
+fn a_mirror_with_a_certificate_needs_mutual_tls_or_the_opt_out() {
+    let schema = schema(CLUSTER);
+    let spec = |secret: &str, is_allowed: bool, tls: &Value| {
+        let mirror = json!({"endpoints": ["x"], "tlsSecretRef": {"name": secret}, "allowAnonymousClients": is_allowed});
+        let mut spec = json!({"bootstrap": {"mirror": mirror}, "tls": tls});
+        spec["tls"]["issuer"] = json!({"operatorCA": {}});
+        spec
+    };
+    let mutual = json!({"mode": "Required", "clientAuth": true});
+    for tls in [
+        json!({"client": {"mode": "Required"}}),
+        json!({"client": {"mode": "Permissive", "clientAuth": true}}),
+        json!({"client": mutual, "peer": {"mode": "Disabled"}}),
+    ] {
+        assert_eq!(rejections(&schema, &spec("a", false, &tls), None).len(), 1, "{tls}");
+        assert_eq!(rejections(&schema, &spec("a", true, &tls), None).len(), 0, "{tls}");
+    }
+
+    let tls = json!({"client": mutual});
+    let old = spec("a", false, &tls);
+    let mut other_endpoints = old.clone();
+    other_endpoints["bootstrap"]["mirror"]["endpoints"] = json!(["y"]);
+    let bootstrap = |spec: &Value| ClusterSpec::deserialize(spec).unwrap().bootstrap;
+    for (new, is_allowed) in
+        [(spec("a", true, &tls), true), (spec("b", false, &tls), false), (other_endpoints, false)]
+    {
+        assert_eq!(rejections(&schema, &new, Some(&old)).is_empty(), is_allowed, "{new}");
+        assert_eq!(bootstrap(&old).may_change_to(&bootstrap(&new)), is_allowed, "{new}");
+    }
 }
 
 /// `helm rollback` reapplies the size from before a volume expansion.

@@ -114,11 +114,8 @@ impl EffectiveSpec {
             };
             Some((reason.to_owned(), bad_template?.message.clone()))
         })?;
-        // The only permitted change to `bootstrap` is removing `restore`. Any other difference means that the last
-        // known good spec belongs to an earlier MetaStoreCluster of the same name.
-        let drops_restore =
-            rollback_spec.bootstrap.restore.is_some() && self.spec.bootstrap.empty.is_some();
-        if rollback_spec.bootstrap != self.spec.bootstrap && !drops_restore {
+        // Otherwise the last known good spec belongs to an earlier MetaStoreCluster of the same name.
+        if !rollback_spec.bootstrap.may_change_to(&self.spec.bootstrap) {
             return None;
         }
         // These fields do not affect the member template, so they always apply immediately.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metastore_operator_api::{CompactionMode, names};
+use metastore_operator_api::{CompactionMode, TlsMode, names};
 use serde_json::{Value, json};
 
 use crate::context::Cluster;
@@ -141,6 +141,12 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         if spec.auth.enabled {
             set("user", "root".to_owned());
             set("password-file", format!("{MIRROR_PASSWORD_DIR}/password"));
+        }
+        // While peer TLS is being turned on, the members must still accept plaintext.
+        let is_enabling_peer_tls =
+            matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
+        if mirror.allow_anonymous_clients || is_enabling_peer_tls {
+            file.insert("mirror-allow-anonymous-clients".to_owned(), Value::from(true));
         }
     }
     for (key, text) in &config.extra_config {

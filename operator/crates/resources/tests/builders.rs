@@ -482,6 +482,23 @@ fn members_can_be_rendered_from_a_recorded_template() {
 }
 
 #[test]
+fn a_mirror_admits_anonymous_clients_only_on_request_or_while_peer_tls_is_turned_on() {
+    for (is_allowed, peer_mode, expected) in [
+        (false, "Required", false),
+        (false, "Disabled", false),
+        (false, "Allowed", true),
+        (false, "Preferred", true),
+        (true, "Required", true),
+    ] {
+        let mirror = json!({"endpoints": ["x"], "tlsSecretRef": {"name": "a"}, "allowAnonymousClients": is_allowed});
+        let spec =
+            spec(json!({"bootstrap": {"mirror": mirror}, "tls": {"peer": {"mode": peer_mode}}}));
+        let file = config_file(&test_cluster(&spec), "prod-abcde", &MemberStart::Run);
+        assert_eq!(file.contains("mirror-allow-anonymous-clients: true"), expected, "{file}");
+    }
+}
+
+#[test]
 fn invalid_overlay_is_rejected_with_a_message() {
     let spec = spec(json!({"podOverlay": {"spec": {"containers": "many"}}}));
     let error = template_hash(&test_cluster(&spec)).unwrap_err();

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
+use metastore_network::ListenUrl;
 use metastore_network::tls::TlsSettings;
 
 use super::options::Options;
-use super::tls;
+use super::{ConfigError, Notice, tls};
 
 /// The running etcd to mirror.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,4 +30,52 @@ impl MirrorSettings {
             }),
         })
     }
+}
+
+/// Rejects listeners through which anonymous clients could use this member's credentials for the
+/// source, unless `--mirror-allow-anonymous-clients` is set.
+///
+/// Loopback addresses count, because every local user and host-network Pod can reach them. The rule
+/// also holds after the cutover, because a rollback uses the credentials again. It depends only on
+/// the options, so a member that has started once can always restart.
+pub(super) fn check_anonymous_access(
+    options: &Options,
+    notices: &mut Vec<Notice>,
+) -> Result<(), ConfigError> {
+    let has_certificate = options.mirror_cert.is_some();
+    if options.mirror_endpoints.is_empty() || (!has_certificate && options.mirror_user.is_empty()) {
+        return Ok(());
+    }
+
+    // A peer bypasses users and roles. A client does not: this member enforces those of the source,
+    // so only a certificate can open more to a client than the source would.
+    let (client, peer) = (tls::client_settings(options), tls::peer_settings(options));
+    let mut listeners = Vec::new();
+    if has_certificate {
+        listeners.push(("--listen-client-urls", &options.listen_client_urls, &client, ""));
+        let http_urls = &options.listen_client_http_urls;
+        listeners.push(("--listen-client-http-urls", http_urls, &client, ""));
+    }
+    listeners.push(("--listen-peer-urls", &options.listen_peer_urls, &peer, "peer-"));
+
+    let credentials = if has_certificate { "--mirror-cert" } else { "--mirror-user" };
+    for (flag, urls, settings, prefix) in listeners {
+        let is_open =
+            |url: &&ListenUrl| !(url.scheme.is_secure() && settings.rejects_anonymous_clients());
+        let Some(url) = urls.iter().find(is_open) else { continue };
+
+        let problem = format!(
+            "anyone who can reach {url} in {flag} can read and write the source cluster with \
+             {credentials}"
+        );
+        if !options.mirror_allow_anonymous_clients {
+            return Err(ConfigError::invalid(format!(
+                "{problem}: use only https URLs there, with --{prefix}cert-file, \
+                 --{prefix}key-file and --{prefix}trusted-ca-file, or accept the risk with \
+                 --mirror-allow-anonymous-clients"
+            )));
+        }
+        notices.push(Notice::warn(problem));
+    }
+    Ok(())
 }

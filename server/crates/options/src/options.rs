@@ -506,6 +506,7 @@ options! {
     mirror_key: Option<PathBuf> = O::new(G::MetaStore, "mirror-key", K::Text, "", "Private key of --mirror-cert.").when_empty("none");
     mirror_user: String = O::new(G::MetaStore, "mirror-user", K::Text, "", "User with the root role on the source, if it has authentication enabled.").when_empty("no user");
     mirror_password_file: PathBuf = O::new(G::MetaStore, "mirror-password-file", K::Text, "", "File with the password of --mirror-user.").when_empty("none");
+    mirror_allow_anonymous_clients: bool = O::new(G::MetaStore, "mirror-allow-anonymous-clients", K::Boolean, "false", "Start even though a URL that needs no certificate lets anyone use --mirror-cert or --mirror-user to read and write the source.");
     root_password_file: Option<PathBuf> = O::new(G::MetaStore, "root-password-file", K::Text, "", "File with a new password for root, if the old one is lost. The member sets the password for the whole cluster at startup, if authentication is enabled. Remove the option afterwards.")
         .when_empty("the password is unchanged");
     // Unsafe

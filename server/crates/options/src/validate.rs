@@ -12,7 +12,7 @@ use metastore_telemetry::log_rotation::RotationOptions;
 use super::options::{Options, Status, option_default};
 use super::settings::Settings;
 use super::typed::{AutoCompaction, Config};
-use super::{ConfigError, Notice};
+use super::{ConfigError, Notice, mirror};
 
 /// etcd's error message for `--listen-metrics-urls` with `https` and no certificate.
 pub const METRICS_NEED_TLS: &str =
@@ -72,6 +72,7 @@ pub(super) fn check(
     check_tls(&options)?;
     check_supported(&options, &settings, notices)?;
     check_mirror(&options)?;
+    mirror::check_anonymous_access(&options, notices)?;
     warn_about_sizes(&options, notices);
     let uses_default_host = default_host.is_some() && !settings.is_set("initial-cluster");
     resolve_initial_cluster(&mut options, uses_default_host);

@@ -108,6 +108,15 @@ fn start(options: Options) -> anyhow::Result<()> {
 
 async fn run_proxy(options: Options) -> anyhow::Result<()> {
     let listen_tls = listen_tls(&options)?;
+    let is_closed = listen_tls.as_ref().is_some_and(TlsSettings::rejects_anonymous_clients);
+    // etcd's proxy allows this, and some deployments use it to terminate TLS.
+    if !options.cert.is_empty() && !is_closed {
+        tracing::warn!(
+            address = options.listen_addr,
+            "anyone who can reach this proxy can use the cluster with --cert; to require client \
+             certificates, set --cert-file, --key-file and --trusted-ca-file"
+        );
+    }
     let socket = bind(&options.listen_addr).await?;
     tracing::info!(address = options.listen_addr, "listening for gRPC proxy client requests");
     let metrics_socket = match options.metrics_addr.as_str() {

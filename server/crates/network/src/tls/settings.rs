@@ -80,6 +80,13 @@ impl TlsSettings {
         self.client_cert_auth || self.trusted_ca_file.is_some()
     }
 
+    /// Whether a TLS listener keeps strangers out. Without a CA file, it accepts certificates from
+    /// any public CA. Without its own certificate, it uses auto TLS, which verifies nobody.
+    #[must_use]
+    pub fn rejects_anonymous_clients(&self) -> bool {
+        self.trusted_ca_file.is_some() && !self.is_empty()
+    }
+
     /// Switches to a self-signed certificate. As in etcd, this clears all client verification settings, because
     /// self-signed certificates cannot be verified.
     pub fn use_self_signed(&mut self, cert_file: &Path, key_file: &Path) {
