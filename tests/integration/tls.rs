@@ -11,6 +11,7 @@ mod listeners;
 mod openssl;
 mod peers;
 mod start;
+mod x509;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the tools for the black-box tests into the cache directory: etcd, etcdctl and etcdutl from their
-# public Go modules, our clientv3-check (tests/integration/go), and the Go example (examples/go). Prints their directory on the
+# public Go modules, our clientv3-check and x509-cases (tests/integration/go), and the Go example (examples/go). Prints their directory on the
 # last line. Checkouts with different Go sources get separate directories, but share the etcd binaries.
 #
 # Safe to run concurrently: it holds a lock while building, and a warm run only compares a checksum.
@@ -17,7 +17,7 @@ checker_sources=$here/../integration/go
 example_sources=$here/../../examples/go
 
 # The installation depends only on this script and on our Go sources.
-checksum=$(cat "$here/install.sh" "$checker_sources"/*.go "$checker_sources"/go.mod "$example_sources"/* | cksum)
+checksum=$(cat "$here/install.sh" "$checker_sources"/{,x509/}*.go "$checker_sources"/go.mod "$example_sources"/* | cksum)
 install_dir=$cache/tests-${checksum// /-}
 if [[ -f $install_dir/.installed ]]; then
   echo "$install_dir"
@@ -74,6 +74,7 @@ MODULE
 [[ -x $bin/etcdutl ]] || build "$etcd_module" "$bin/etcdutl" go.etcd.io/etcd/etcdutl/v3
 # The dependencies of our Go programs are pinned in the source tree, which a test run must not modify.
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/clientv3-check" .
+GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$checker_sources" "$install_dir/x509-cases" ./x509
 GOFLAGS=${GOFLAGS/-mod=mod/-mod=readonly} build "$example_sources" "$install_dir/go-example" .
 
 # Avoid a pipe: grep exits after the first line, and etcd would then fail to write the rest.

@@ -93,18 +93,21 @@ fn has_path(chain: &[InputCertificate]) -> bool {
     let parsed =
         chain.iter().map(|input| X509Certificate::from_der(&input.der).map(|(_, cert)| cert));
     let Ok(parsed) = parsed.collect::<Result<Vec<_>, _>>() else {
-        return false;
+        // Like Go, the verifier ignores some trailing data that the model's parser rejects.
+        return true;
     };
     let is_valid_now = |index: usize| {
         let validity = parsed[index].validity();
         (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&NOW)
     };
     let may_issue = |index: usize, depth: u32| match parsed[index].basic_constraints() {
+        _ if parsed[index].version().0 != 2 => index == 0,
         Ok(Some(constraints)) => {
             constraints.value.ca
                 && constraints.value.path_len_constraint.is_none_or(|max| depth <= max)
         }
-        _ => index == 0 && parsed[0].version().0 != 2,
+        Ok(None) => false,
+        Err(_) => true,
     };
     let has_signed = |issuer: usize, child: usize| {
         let key = &*parsed[issuer].public_key().subject_public_key.data;

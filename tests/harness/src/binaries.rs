@@ -44,8 +44,8 @@ pub fn server_under_test() -> Binary {
     }
 }
 
-/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, go-example or clientv3-check.
-/// Installs the tools on first use.
+/// Returns the path of a tool built by `tests/tools/install.sh`: etcd, etcdctl, etcdutl, go-example, clientv3-check
+/// or x509-cases. Installs the tools on first use.
 pub fn tool(name: &str) -> PathBuf {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| run_installer("tools/install.sh")).join(name)

@@ -5,11 +5,9 @@ use std::sync::Arc;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, alg_id};
 use rustls::sign::{CertifiedKey, SigningKey};
-use x509_parser::asn1_rs::FromDer as _;
 use x509_parser::pem::parse_x509_pem;
-use x509_parser::x509::SubjectPublicKeyInfo;
 
-use crate::certificate::sequence_element;
+use crate::der::Reader;
 use crate::error::{ParseError, malformed};
 use crate::{Certificate, PublicKey, rustcrypto_fallback};
 
@@ -37,12 +35,7 @@ impl PublicKey {
     /// # Errors
     /// [`ParseError::Malformed`]. Reject the key.
     pub fn from_der(der: &[u8]) -> Result<Self, ParseError> {
-        let (_, key) = SubjectPublicKeyInfo::from_der(der).map_err(malformed)?;
-        Ok(Self {
-            algorithm: sequence_element(key.raw, 0)
-                .ok_or_else(|| malformed("malformed algorithm identifier"))?,
-            bits: key.subject_public_key.data.to_vec(),
-        })
+        Self::read(&mut Reader(der)).ok_or_else(|| malformed("malformed public key"))
     }
 }
 

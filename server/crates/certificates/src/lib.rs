@@ -8,18 +8,20 @@
 //! RustCrypto for key types that ring lacks.
 //!
 //! ```text
-//! certificate   parsing                  verify   builds a chain to a trusted CA
+//! parse, der    parsing                  verify   builds a chain to a trusted CA
 //! names, hosts  SANs, name constraints   keys     our own certificate and key
 //! signatures    signature verification   client   client TLS configuration
 //! ```
 
 mod certificate;
 mod client;
+mod der;
 mod error;
 mod handshake;
 mod hosts;
 mod keys;
 mod names;
+mod parse;
 #[cfg_attr(not(feature = "rare-keys"), path = "rustcrypto_fallback_stub.rs")]
 mod rustcrypto_fallback;
 mod signatures;

@@ -1,10 +1,14 @@
 //! Subject alternative names and name constraints.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 
-use x509_parser::extensions::{GeneralName, NameConstraints};
+use crate::der::{CONSTRUCTED, PRIMITIVE, Reader};
 
-use crate::error::{ParseError, malformed};
+/// The tags of the supported kinds of names.
+const EMAIL: u8 = PRIMITIVE + 1;
+const DNS: u8 = PRIMITIVE + 2;
+pub(crate) const URI: u8 = PRIMITIVE + 6;
+const IP: u8 = PRIMITIVE + 7;
 
 /// A SAN, or the base of a name constraint subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,34 +22,73 @@ pub(crate) enum Name {
 }
 
 impl Name {
-    /// Converts the names of the supported kinds, skipping others.
-    pub(crate) fn parse_all(names: &[GeneralName<'_>]) -> Result<Vec<Self>, ParseError> {
-        let mut supported = Vec::new();
-        for name in names {
-            supported.push(match name {
-                GeneralName::DNSName(name) => Self::Dns((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => Self::Ip(bytes.to_vec()),
-                GeneralName::RFC822Name(name) => Self::Email((*name).to_owned()),
-                GeneralName::URI(name) => Self::Uri((*name).to_owned()),
-                GeneralName::Invalid(..) => return Err(malformed("a name is malformed")),
-                _ => continue,
-            });
-        }
-        Ok(supported)
+    /// Reads the SAN extension, skipping unsupported kinds of names. Returns `None` if it is malformed.
+    pub(crate) fn read_all(mut extension: Reader<'_>) -> Option<Vec<Self>> {
+        let names = extension.sequence()?.all(Self::read)?;
+        let names: Vec<_> = names.into_iter().flatten().collect();
+        let is_valid = |name: &Self| match name {
+            Self::Ip(bytes) => address(bytes).is_some(),
+            Self::Uri(uri) => uri_host_and_port(uri).is_some_and(is_domain),
+            Self::Dns(_) | Self::Email(_) => true,
+        };
+        names.iter().all(is_valid).then_some(names)
     }
 
-    /// Whether this is an IP address of invalid length.
-    pub(crate) fn is_invalid_address(&self) -> bool {
-        matches!(self, Self::Ip(bytes) if address(bytes).is_none())
+    /// Reads a `GeneralName`. The inner value is `None` for an unsupported kind.
+    fn read(reader: &mut Reader<'_>) -> Option<Option<Self>> {
+        let (tag, bytes) = reader.any()?;
+        let text = || str::from_utf8(bytes).ok().filter(|text| text.is_ascii()).map(str::to_owned);
+        Some(match tag {
+            EMAIL => Some(Self::Email(text()?)),
+            DNS => Some(Self::Dns(text()?)),
+            URI => Some(Self::Uri(text()?)),
+            IP => Some(Self::Ip(bytes.to_vec())),
+            _ => None,
+        })
     }
 
-    /// Whether this is a URI without a host name or an email address without `@`, which no constraint can match.
-    fn lacks_domain(&self) -> bool {
+    /// Whether this is well formed as the base of a subtree.
+    fn is_valid_subtree(&self) -> bool {
+        let is_suffix =
+            |text: &str| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
         match self {
-            Self::Uri(uri) => uri_host(uri).is_none(),
-            Self::Email(address) => !address.contains('@'),
-            Self::Dns(_) | Self::Ip(_) => false,
+            Self::Email(address) if address.contains('@') => email_domain(address).is_some(),
+            Self::Dns(domain) | Self::Email(domain) => is_suffix(domain),
+            Self::Uri(domain) => is_suffix(domain) && domain.parse::<IpAddr>().is_err(),
+            Self::Ip(bytes) => {
+                let (network, mask) = bytes.split_at(bytes.len() / 2);
+                let bits = mask.iter().flat_map(|byte| (0..8).map(move |bit| (byte << bit) & 0x80));
+                // An IPv4-mapped network has no agreed meaning.
+                matches!(bytes.len(), 8 | 32) && bits.rev().is_sorted() && !is_mapped(network)
+            }
         }
+    }
+
+    /// The domain that constraints are matched against, or `None` if there is no valid one.
+    fn domain(&self) -> Option<&str> {
+        match self {
+            Self::Dns(name) => Some(name.as_str()).filter(|name| is_domain(name)),
+            Self::Uri(uri) => uri_domain(uri),
+            Self::Email(address) => email_domain(address),
+            Self::Ip(_) => None,
+        }
+    }
+
+    /// Whether this name's domain is a wildcard that covers the domain of a subtree of its kind.
+    fn is_wildcard_for(&self, subtree: &Self) -> bool {
+        let ((Self::Dns(_), Self::Dns(base))
+        | (Self::Uri(_), Self::Uri(base))
+        | (Self::Email(_), Self::Email(base))) = (self, subtree)
+        else {
+            return false;
+        };
+        if matches!(subtree, Self::Email(_)) && base.contains('@') {
+            return false;
+        }
+
+        let wildcard = self.domain().filter(|domain| domain.starts_with('*'));
+        let parents = wildcard.and_then(|domain| domain.split_once('.')).zip(base.split_once('.'));
+        parents.is_some_and(|((_, parent), (_, other))| parent.eq_ignore_ascii_case(other))
     }
 
     /// Whether the name is in a subtree, or `None` if they are of different kinds.
@@ -53,17 +96,18 @@ impl Name {
         Some(match (subtree, self) {
             (Self::Dns(domain), Self::Dns(name)) => is_in_domain(name, domain),
             (Self::Uri(domain), Self::Uri(uri)) => {
-                uri_host(uri).is_some_and(|host| is_in_domain(host, domain))
+                uri_domain(uri).is_some_and(|host| is_in_domain(host, domain))
             }
             (Self::Ip(subtree), Self::Ip(address)) => {
                 let (network, mask) = subtree.split_at(subtree.len() / 2);
                 let mut bytes = address.iter().zip(network.iter().zip(mask));
                 address.len() == network.len()
+                    && !is_mapped(address)
                     && bytes.all(|(byte, (net, mask))| byte & mask == net & mask)
             }
             (Self::Email(subtree), Self::Email(address)) => {
-                let (name, host) = address.rsplit_once('@').unwrap_or_default();
-                match subtree.rsplit_once('@') {
+                let (name, host) = address.split_once('@').unwrap_or_default();
+                match subtree.split_once('@') {
                     Some((local_part, domain)) => {
                         name == local_part && host.eq_ignore_ascii_case(domain)
                     }
@@ -83,51 +127,63 @@ pub(crate) struct ConstraintSubtrees {
 }
 
 impl ConstraintSubtrees {
-    /// Parses the name constraints extension. Also returns whether every subtree is of a supported kind.
-    pub(crate) fn parse(constraints: &NameConstraints<'_>) -> Result<(Self, bool), ParseError> {
-        let mut is_supported = true;
-        let mut parse = |subtrees: &Option<Vec<_>>| {
-            let bases: Vec<_> = subtrees
-                .iter()
-                .flatten()
-                .map(|subtree: &x509_parser::extensions::GeneralSubtree<'_>| subtree.base.clone())
-                .collect();
-            let names = Name::parse_all(&bases)?;
-            is_supported &= names.len() == bases.len();
-            let is_valid =
-                |name: &Name| !matches!(name, Name::Ip(bytes) if ![8, 32].contains(&bytes.len()));
-            if names.iter().all(is_valid) {
-                Ok(names)
-            } else {
-                Err(malformed("an IP constraint is malformed"))
-            }
-        };
-        let subtrees = Self {
-            permitted: parse(&constraints.permitted_subtrees)?,
-            excluded: parse(&constraints.excluded_subtrees)?,
-        };
-        Ok((subtrees, is_supported))
+    /// Reads the name constraints extension, and whether every subtree is of a supported kind.
+    /// Returns `None` if it is malformed.
+    pub(crate) fn read(mut extension: Reader<'_>) -> Option<(Self, bool)> {
+        let mut lists = extension.sequence()?;
+        let [permitted, excluded] = [CONSTRUCTED, CONSTRUCTED + 1].map(|tag| {
+            Reader(lists.optional(tag)?).all(|subtrees| Name::read(&mut subtrees.sequence()?))
+        });
+        let (permitted, excluded) = (permitted?, excluded?);
+
+        let bases = || permitted.iter().chain(&excluded);
+        let is_valid = extension.is_empty()
+            && lists.is_empty()
+            && bases().next().is_some()
+            && bases().flatten().all(Name::is_valid_subtree);
+        let is_supported = bases().all(Option::is_some);
+
+        let [permitted, excluded] =
+            [permitted, excluded].map(|list| list.into_iter().flatten().collect());
+        is_valid.then_some((Self { permitted, excluded }, is_supported))
     }
 
     /// Checks the names of a certificate issued under this CA.
     pub(crate) fn check(&self, names: &[Name]) -> Result<(), ConstraintError> {
         for name in names {
-            if name.lacks_domain() {
+            if !matches!(name, Name::Ip(_)) && name.domain().is_none() {
                 return Err(ConstraintError::Unmatchable(name.clone()));
             }
-            let mut permitted =
-                self.permitted.iter().filter_map(|subtree| name.is_in(subtree)).peekable();
-            if permitted.peek().is_some() && !permitted.any(|is_in| is_in) {
+            if !self.permits(name) {
                 return Err(ConstraintError::NotPermitted(name.clone()));
             }
             let is_excluded = |subtree: &&Name| {
-                name.is_in(subtree) == Some(true) || wildcard_matches(name, subtree)
+                name.is_in(subtree) == Some(true) || name.is_wildcard_for(subtree)
             };
             if let Some(subtree) = self.excluded.iter().find(is_excluded) {
                 return Err(ConstraintError::Excluded(name.clone(), subtree.clone()));
             }
         }
         Ok(())
+    }
+
+    /// Whether the name is in a permitted subtree, or none is of its kind.
+    fn permits(&self, name: &Name) -> bool {
+        let subtrees = || self.permitted.iter().filter(|subtree| name.is_in(subtree).is_some());
+        let mut matching = subtrees().filter(|subtree| name.is_in(subtree) == Some(true));
+        let Name::Ip(address) = name else {
+            return subtrees().next().is_none() || matching.next().is_some();
+        };
+
+        // A network may be written with host bits, as in 10.1.2.3/16. Go then finds it for lower
+        // addresses only if it is the first in sort order.
+        let lowest = subtrees().filter_map(|subtree| match subtree {
+            Name::Ip(bytes) if bytes.len() == 2 * address.len() => Some(bytes),
+            _ => None,
+        });
+        let lowest = lowest.min();
+        let is_found = |subtree: &Name| matches!(subtree, Name::Ip(bytes) if bytes[..address.len()] <= address[..] || Some(bytes) == lowest);
+        subtrees().next().is_none() || matching.any(is_found)
     }
 }
 
@@ -139,15 +195,6 @@ pub(crate) enum ConstraintError {
     NotPermitted(Name),
     #[error("{0:?} is excluded by {1:?}")]
     Excluded(Name, Name),
-}
-
-fn wildcard_matches(name: &Name, excluded: &Name) -> bool {
-    let (Name::Dns(name), Name::Dns(excluded)) = (name, excluded) else {
-        return false;
-    };
-    name.strip_prefix('*')
-        .zip(excluded.find('.').map(|dot| &excluded[dot..]))
-        .is_some_and(|(domain, excluded)| domain.eq_ignore_ascii_case(excluded))
 }
 
 /// Whether `name` is `domain` or a subdomain. A leading dot matches only subdomains, and an empty domain matches all.
@@ -163,14 +210,80 @@ fn is_in_domain(name: &str, domain: &str) -> bool {
     is_suffix && is_whole_label
 }
 
-/// A URI's host name, or `None` if the host is missing or is an IP address.
-fn uri_host(uri: &str) -> Option<&str> {
-    let (_, rest) = uri.split_once("://")?;
-    let authority = rest.split(['/', '?', '#']).next()?;
-    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+/// Whether the text is empty, or consists of labels that are printable and not empty.
+fn is_domain(text: &str) -> bool {
+    let is_label =
+        |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
+    text.is_empty() || text.split('.').all(is_label)
+}
+
+fn has_only_alphanumerics_and(text: &str, others: &str) -> bool {
+    text.chars().all(|character| character.is_ascii_alphanumeric() || others.contains(character))
+}
+
+/// The domain of a well-formed email address. Quoted local parts are not supported.
+fn email_domain(address: &str) -> Option<&str> {
+    let (local_part, domain) = address.split_once('@')?;
+    let is_atom =
+        |atom: &str| !atom.is_empty() && has_only_alphanumerics_and(atom, "!#$%&'*+-/=?^_`{|}~");
+    (local_part.split('.').all(is_atom) && is_domain(domain)).then_some(domain)
+}
+
+/// A URI's host name, or `None` if the host is missing, malformed or an IP address.
+fn uri_domain(uri: &str) -> Option<&str> {
+    let host = uri_host_and_port(uri)?;
     let host = host.rsplit_once(':').map_or(host, |(host, _)| host);
-    let is_name = !host.is_empty() && !host.starts_with('[') && host.parse::<IpAddr>().is_err();
-    is_name.then_some(host)
+    let is_name =
+        !host.is_empty() && !host.contains(['[', ']', ':']) && host.parse::<IpAddr>().is_err();
+    (is_name && is_domain(host)).then_some(host)
+}
+
+/// A URI's host and port, which may be empty. Returns `None` if Go's `url.Parse` would fail.
+fn uri_host_and_port(uri: &str) -> Option<&str> {
+    let has_valid_escapes = |text: &str| {
+        let is_hex = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+        text.split('%').skip(1).all(|escape| escape.get(..2).is_some_and(is_hex))
+    };
+    let (uri, fragment) = uri.split_once('#').unwrap_or((uri, ""));
+    if uri.bytes().any(|byte| byte.is_ascii_control()) || !has_valid_escapes(fragment) {
+        return None;
+    }
+
+    let uri = uri.split_once('?').map_or(uri, |(uri, _)| uri);
+    let (scheme, rest) = match uri.split_once(':') {
+        Some((scheme, rest)) if !scheme.contains('/') => {
+            let is_scheme = scheme.starts_with(|first: char| first.is_ascii_alphabetic());
+            (is_scheme && has_only_alphanumerics_and(scheme, "+-.")).then_some((scheme, rest))?
+        }
+        _ => ("", uri),
+    };
+    let is_opaque = !scheme.is_empty() && !rest.starts_with('/');
+    if !is_opaque && !has_valid_escapes(rest) {
+        return None;
+    }
+    let Some(rest) = rest.strip_prefix("//") else { return Some("") };
+
+    let authority = rest.split_once('/').map_or(rest, |(authority, _)| authority);
+    let (user, host_and_port) = authority.rsplit_once('@').unwrap_or(("", authority));
+    let (is_host, port) = match host_and_port.strip_prefix('[') {
+        Some(rest) => {
+            rest.split_once(']').map(|(ip, port)| (ip.parse::<Ipv6Addr>().is_ok(), port))?
+        }
+        None => {
+            let end = host_and_port.find(':').unwrap_or(host_and_port.len());
+            let (host, port) = host_and_port.split_at(end);
+            (has_only_alphanumerics_and(host, "-._~!$&'()*+,;="), port)
+        }
+    };
+    let is_number = |digits: &str| digits.bytes().all(|digit| digit.is_ascii_digit());
+    let is_port = port.is_empty() || port.strip_prefix(':').is_some_and(is_number);
+    let is_user = has_only_alphanumerics_and(user, "-._~!$&'()*+,;=:%@");
+    (is_user && is_host && is_port).then_some(host_and_port)
+}
+
+/// Whether the bytes are an IPv4 address in IPv6 form.
+fn is_mapped(bytes: &[u8]) -> bool {
+    address(bytes).is_some_and(|address| address.to_canonical() != address)
 }
 
 /// Parses a 4-byte or 16-byte IP address.
@@ -211,9 +324,9 @@ mod tests {
         ] {
             assert_eq!(name.is_in(&subtree), expected, "{name:?} {subtree:?}");
         }
-        assert!(uri("urn:x").lacks_domain());
-        assert!(uri("https://10.0.0.1/").lacks_domain());
-        assert!(wildcard_matches(&dns("*.example"), &dns("a.example")));
-        assert!(!wildcard_matches(&dns("*.example"), &dns("b.a.example")));
+        assert!(uri("urn:x").domain().is_none());
+        assert!(uri("https://10.0.0.1/").domain().is_none());
+        assert!(dns("*.example").is_wildcard_for(&dns("a.example")));
+        assert!(!dns("*.example").is_wildcard_for(&dns("b.a.example")));
     }
 }

@@ -54,6 +54,17 @@ fn with_public_key(key: &PrivateKeyDer<'_>) -> Option<PrivateKeyDer<'static>> {
     Some(PrivatePkcs8KeyDer::from(pkcs8.as_bytes().to_vec()).into())
 }
 
+/// Whether a point is known not to be on its curve.
+pub(crate) fn is_off_curve(algorithm: &[u8], point: &[u8]) -> bool {
+    if algorithm == alg_id::ECDSA_P256.as_ref() {
+        p256::PublicKey::from_sec1_bytes(point).is_err()
+    } else if algorithm == alg_id::ECDSA_P384.as_ref() {
+        p384::PublicKey::from_sec1_bytes(point).is_err()
+    } else {
+        algorithm == alg_id::ECDSA_P521.as_ref() && p521::PublicKey::from_sec1_bytes(point).is_err()
+    }
+}
+
 /// Like [`crate::PublicKey::verify_signature`]. Returns `None` if the key or scheme is unsupported.
 pub(crate) fn verify_signature(
     algorithm: &[u8],

@@ -14,6 +14,11 @@ pub(crate) fn load(_key: &PrivateKeyDer<'_>) -> Option<Arc<dyn SigningKey>> {
     None
 }
 
+/// ring checks a point when it verifies a signature with it.
+pub(crate) fn is_off_curve(_algorithm: &[u8], _point: &[u8]) -> bool {
+    false
+}
+
 pub(crate) fn verify_signature(
     _algorithm: &[u8],
     _bits: &[u8],

@@ -6,6 +6,7 @@ use rustls::SignatureScheme;
 use rustls::crypto::WebPkiSupportedAlgorithms;
 use rustls::pki_types::{AlgorithmIdentifier, alg_id};
 
+use crate::der::{NULL, Reader, SEQUENCE};
 use crate::rustcrypto_fallback;
 
 pub(crate) static RING: LazyLock<WebPkiSupportedAlgorithms> =
@@ -26,12 +27,33 @@ const CERTIFICATE_ALGORITHMS: [(AlgorithmIdentifier, SignatureScheme); 10] = [
     (alg_id::ED25519, SignatureScheme::ED25519),
 ];
 
+const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 1];
+const DSA: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x38, 4, 1];
+const ELLIPTIC_CURVE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1];
+const ED25519: &[u8] = &[0x2b, 0x65, 0x70];
+/// P-224, P-256, P-384 and P-521, with the size of an uncompressed point.
+const CURVES: [(&[u8], usize); 4] = [
+    (&[0x2b, 0x81, 4, 0, 33], 57),
+    (&[0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7], 65),
+    (&[0x2b, 0x81, 4, 0, 34], 97),
+    (&[0x2b, 0x81, 4, 0, 35], 133),
+];
+
+/// Reads the contents of an `AlgorithmIdentifier`: an OID, and at most one parameter.
+pub(crate) fn read_algorithm<'a>(reader: &mut Reader<'a>) -> Option<&'a [u8]> {
+    let contents = reader.read(SEQUENCE)?;
+    let mut parameters = Reader(contents);
+    parameters.oid()?;
+    (parameters.all(Reader::any)?.len() <= 1).then_some(contents)
+}
+
 /// A public key, standalone or from a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublicKey {
     /// Contents of the DER `AlgorithmIdentifier`, which also names the curve.
     pub algorithm: Vec<u8>,
-    pub(crate) bits: Vec<u8>,
+    /// The key itself: a PKCS #1 structure for RSA, and otherwise a point.
+    pub bits: Vec<u8>,
 }
 
 /// The signature of a certificate.
@@ -58,8 +80,11 @@ pub(crate) enum SignatureError {
 impl Signature {
     pub(crate) fn check(&self, key: &PublicKey) -> Result<(), SignatureError> {
         // Some CAs add NULL parameters where there should be none, and others omit required ones.
-        const NULL: &[u8] = &[5, 0];
-        let strip_null = |id: &[u8]| id.strip_suffix(NULL).unwrap_or(id).to_vec();
+        // Go tolerates both, except for Ed25519.
+        let strip_null = |id: &[u8]| match id.strip_suffix(NULL) {
+            Some(stripped) if stripped != alg_id::ED25519.as_ref() => stripped.to_vec(),
+            _ => id.to_vec(),
+        };
         let scheme = CERTIFICATE_ALGORITHMS
             .iter()
             .find(|(id, _)| strip_null(id.as_ref()) == strip_null(&self.algorithm))
@@ -74,6 +99,36 @@ impl Signature {
 }
 
 impl PublicKey {
+    /// Reads a `SubjectPublicKeyInfo`. A key of an unknown type is accepted, but verifies nothing.
+    pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
+        let mut info = reader.sequence()?;
+        let algorithm = read_algorithm(&mut info)?;
+        let (0, bits) = info.bit_string()? else { return None };
+
+        let mut parameters = Reader(algorithm);
+        let is_valid = match parameters.oid()? {
+            RSA => {
+                let mut key = Reader(bits).sequence()?;
+                let (_modulus, exponent) = (key.positive_integer()?, key.positive_integer()?);
+                // Go cannot use an exponent above 31 bits.
+                parameters.0 == NULL && exponent.len() <= 4
+            }
+            DSA => {
+                Reader(bits).positive_integer()?;
+                parameters.sequence()?.all(Reader::positive_integer)?.len() >= 3
+            }
+            ELLIPTIC_CURVE => {
+                const UNCOMPRESSED: u8 = 4;
+                CURVES.contains(&(parameters.oid()?, bits.len()))
+                    && bits[0] == UNCOMPRESSED
+                    && !rustcrypto_fallback::is_off_curve(algorithm, bits)
+            }
+            ED25519 => parameters.is_empty() && bits.len() == 32,
+            _ => true,
+        };
+        is_valid.then(|| Self { algorithm: algorithm.to_vec(), bits: bits.to_vec() })
+    }
+
     /// Verifies a signature over `message`. The curve comes from [`Self::algorithm`], not from the scheme.
     #[must_use]
     pub fn verify_signature(

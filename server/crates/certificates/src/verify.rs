@@ -173,7 +173,7 @@ impl<'a> ChainBuilder<'a> {
     fn check_issuer(&self, issuer: &Certificate, path_length: usize) -> Result<(), VerifyError> {
         self.check_validity(issuer)?;
         match issuer.path_length_max {
-            Some(max) if path_length > max as usize => Err(VerifyError::Invalid(with_subject(
+            Some(max) if path_length > max => Err(VerifyError::Invalid(with_subject(
                 issuer,
                 "too many intermediates for path length constraint",
             ))),
