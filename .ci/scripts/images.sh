@@ -61,14 +61,20 @@ build_root_filesystem() {
     echo "hosts: files dns" >"$root/etc/nsswitch.conf"
 }
 
-# write_image NAME CONFIG: writes an image's layer and configuration. CONFIG holds extra JSON fields for the configuration.
+# write_image NAME DESCRIPTION CONFIG: writes an image's layer and configuration. CONFIG holds extra
+# JSON fields for the configuration.
 write_image() {
-    local name=$1 layer
+    local name=$1 label=org.opencontainers.image layer origin=
+    [ -z "${METASTORE_GIT_SHA:-}" ] || origin+=", \"$label.revision\": \"$METASTORE_GIT_SHA\""
+    [ -z "${GITHUB_REPOSITORY:-}" ] || origin+=", \"$label.source\": \"${GITHUB_SERVER_URL:-https://github.com}/$GITHUB_REPOSITORY\""
+
     "${tar[@]}" --file "$work/$name.tar" --directory "$work/$name" .
     layer=$(sha256sum "$work/$name.tar" | cut -d' ' -f1)
     cat >"$work/$name.json" <<JSON
 {"architecture": "$(dpkg --print-architecture)", "os": "linux",
- "config": {"Env": ["PATH=/usr/local/bin"], $2},
+ "config": {"Env": ["PATH=/usr/local/bin"], $3,
+  "Labels": {"$label.title": "$name", "$label.description": "$2",
+   "$label.version": "$version", "$label.licenses": "Apache-2.0"$origin}},
  "rootfs": {"type": "layers", "diff_ids": ["sha256:$layer"]}}
 JSON
     echo "{\"Config\": \"$name.json\", \"RepoTags\": [\"$name:$version\"], \"Layers\": [\"$name.tar\"]}" >>"$work/list"
@@ -83,10 +89,12 @@ for suffix in "" ctl utl; do
     mv "$work/metastore/usr/local/bin/"{metastore,etcd}"$suffix"
     ln -s "etcd$suffix" "$work/metastore/usr/local/bin/metastore$suffix"
 done
-write_image metastore '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'
+write_image metastore "Distributed key-value store with etcd's API" \
+    '"User": "0", "Cmd": ["/usr/local/bin/etcd"], "WorkingDir": "/var/lib/etcd", "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}}'
 
 build_root_filesystem metastore-operator metastore-operator kubectl-metastore metastoreutl metastore-history
-write_image metastore-operator "\"User\": \"$nonroot:$nonroot\", \"Entrypoint\": [\"/usr/local/bin/metastore-operator\"], \"WorkingDir\": \"/var/lib/metastore\""
+write_image metastore-operator "Kubernetes operator for MetaStore" \
+    "\"User\": \"$nonroot:$nonroot\", \"Entrypoint\": [\"/usr/local/bin/metastore-operator\"], \"WorkingDir\": \"/var/lib/metastore\""
 
 echo "[$(paste --serial --delimiters=, "$work/list")]" >"$work/manifest.json"
 mkdir -p "$(dirname "$archive")"

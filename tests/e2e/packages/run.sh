@@ -79,6 +79,7 @@ http_status() { ip netns exec "$netns-a" curl --silent --noproxy '*' --output /d
 
 (cd "$dist" && sha256sum --check --quiet ./*.sha256)
 lintian --fail-on error "$dist"/*.deb
+dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/docs/runbooks.md$'
 
 for machine in a b; do
     cp -a "$debian" "$work/$machine"
@@ -144,6 +145,7 @@ tar --extract --file "$work/images/metastore.tar" --directory "$work/image"
 grep -q ^Version: "$work/image/var/lib/dpkg/status.d/libc6"
 image_config() { jq --raw-output ".config.$1" "$work/images/metastore.json"; }
 expect null image_config Entrypoint
+expect metastore image_config 'Labels["org.opencontainers.image.title"]'
 # in_image COMMAND…: runs COMMAND in the image like a container engine, in the network namespace of machine a.
 in_image() {
     exec ip netns exec "$netns-a" env -i "$(image_config 'Env[]')" "$(command -v unshare)" --mount --pid --kill-child --mount-proc \
