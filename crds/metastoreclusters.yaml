@@ -531,6 +531,7 @@ spec:
                 type: string
               config:
                 default:
+                  auditLevel: admin
                   compaction:
                     mode: Periodic
                     retention: 1h
@@ -541,6 +542,17 @@ spec:
                   logLevel: info
                 description: Server configuration. Mutable; triggers a rolling restart.
                 properties:
+                  auditLevel:
+                    default: admin
+                    description: >-
+                      Which calls get a line in the members' logs. Changing it restarts the members
+                      one by one.
+                    enum:
+                    - none
+                    - admin
+                    - writes
+                    - reads
+                    type: string
                   compaction:
                     default:
                       mode: Periodic
@@ -615,13 +627,13 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .extraConfig
-                  message: "extraConfig must not contain keys that the operator sets: identity, addresses, TLS and bootstrap"
+                  message: "extraConfig must not contain keys that the operator sets: identity, addresses, TLS, bootstrap and the audit level"
                   rule: >-
                     self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir',
                     'initial-cluster', 'initial-cluster-state', 'initial-cluster-token',
                     'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls',
                     'listen-metrics-urls', 'force-new-cluster', 'client-transport-security',
-                    'peer-transport-security', 'discovery', 'discovery-srv']))
+                    'peer-transport-security', 'discovery', 'discovery-srv', 'audit-level']))
                 - fieldPath: .electionTimeout
                   message: electionTimeout must be at least five heartbeats
                   rule: "[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))"

@@ -571,7 +571,7 @@ pub enum Spread {
 /// Server configuration.
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv']))").message("extraConfig must not contain keys that the operator sets: identity, addresses, TLS and bootstrap").field_path(".extraConfig"))]
+#[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv', 'audit-level']))").message("extraConfig must not contain keys that the operator sets: identity, addresses, TLS, bootstrap and the audit level").field_path(".extraConfig"))]
 #[x_kube(validation = Rule::new("[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))").message("electionTimeout must be at least five heartbeats").field_path(".electionTimeout"))]
 #[serde(default = "ServerConfig::default", rename_all = "camelCase")]
 pub struct ServerConfig {
@@ -587,6 +587,8 @@ pub struct ServerConfig {
     pub election_timeout: DurationText,
     /// Log level.
     pub log_level: LogLevel,
+    /// Which calls get a line in the members' logs. Changing it restarts the members one by one.
+    pub audit_level: AuditLevel,
     /// Additional keys for the server's config file. Identity, address, TLS and bootstrap keys are rejected.
     #[schemars(extend("maxProperties" = 64))]
     pub extra_config: BTreeMap<String, String>,
@@ -603,6 +605,7 @@ impl Default for ServerConfig {
             heartbeat_interval: "100ms".into(),
             election_timeout: "1s".into(),
             log_level: LogLevel::default(),
+            audit_level: AuditLevel::default(),
             extra_config: BTreeMap::new(),
             extra_environment: BTreeMap::new(),
         }
@@ -652,6 +655,21 @@ pub enum LogLevel {
     Warn,
     /// Errors.
     Error,
+}
+
+/// Audit level. Each level also logs what those before it do.
+#[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AuditLevel {
+    /// Nothing.
+    None,
+    /// Administrative calls, failed logins and denials.
+    #[default]
+    Admin,
+    /// Calls that change keys or leases, and successful logins.
+    Writes,
+    /// All other calls.
+    Reads,
 }
 
 /// TLS settings.

@@ -91,6 +91,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         ("heartbeat-interval".to_owned(), milliseconds(&config.heartbeat_interval, 100)),
         ("election-timeout".to_owned(), milliseconds(&config.election_timeout, 1000)),
         ("log-level".to_owned(), json!(config.log_level)),
+        ("audit-level".to_owned(), json!(config.audit_level)),
     ]);
     if config.compaction.retention != "0" {
         let mode = match config.compaction.mode {
