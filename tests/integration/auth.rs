@@ -482,6 +482,9 @@ fn write_key(dir: &std::path::Path, method: &str) -> String {
             .unwrap()
             .to_string(),
         "ES256" => rcgen::KeyPair::generate().unwrap().serialize_pem(),
+        "ES384" => {
+            rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap().serialize_pem()
+        }
         "EdDSA" => rcgen::KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap().serialize_pem(),
         _ => String::from("secret"),
     };
@@ -494,7 +497,7 @@ fn write_key(dir: &std::path::Path, method: &str) -> String {
 #[ignore = "needs external tools"]
 async fn jwts_are_interchangeable_with_etcd() {
     let dir = tempfile::tempdir().unwrap();
-    for method in ["PS256", "RS384", "ES256", "EdDSA", "HS512"] {
+    for method in ["PS256", "RS384", "ES256", "ES384", "EdDSA", "HS512"] {
         let key = write_key(dir.path(), method);
         let flag = format!("--auth-token=jwt,sign-method={method},priv-key={key},ttl=1h");
         let mut stores = Stores::start(&[&flag]).await;

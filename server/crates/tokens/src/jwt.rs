@@ -1,109 +1,46 @@
 //! JSON Web Tokens. One member signs a token, and any member with the key can verify it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use metastore_auth::Identity;
 use metastore_certificates::{PublicKey, signing_key};
 use metastore_proto::parse_duration;
-use ring::hmac;
-use rustls::SignatureScheme;
-use rustls::pki_types::{AlgorithmIdentifier, alg_id};
-use rustls::sign::SigningKey;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::TokenOptionsError;
-use super::ecdsa;
+use super::{TokenOptionsError, backend};
 
 /// etcd's default for `ttl`.
 const DEFAULT_TTL: Duration = Duration::from_secs(5 * 60);
 /// As in etcd, other options are ignored with a warning.
 const KNOWN_OPTIONS: [&str; 4] = ["sign-method", "pub-key", "priv-key", "ttl"];
-
-const METHODS: [(&str, Method); 13] = {
-    use SignatureScheme as S;
-    const RSA: AlgorithmIdentifier = alg_id::RSA_ENCRYPTION;
-    const fn asymmetric(scheme: S, key: AlgorithmIdentifier) -> Method {
-        Method::Asymmetric { scheme, key }
-    }
-    [
-        ("RS256", asymmetric(S::RSA_PKCS1_SHA256, RSA)),
-        ("RS384", asymmetric(S::RSA_PKCS1_SHA384, RSA)),
-        ("RS512", asymmetric(S::RSA_PKCS1_SHA512, RSA)),
-        ("PS256", asymmetric(S::RSA_PSS_SHA256, RSA)),
-        ("PS384", asymmetric(S::RSA_PSS_SHA384, RSA)),
-        ("PS512", asymmetric(S::RSA_PSS_SHA512, RSA)),
-        ("ES256", asymmetric(S::ECDSA_NISTP256_SHA256, alg_id::ECDSA_P256)),
-        ("ES384", asymmetric(S::ECDSA_NISTP384_SHA384, alg_id::ECDSA_P384)),
-        ("ES512", asymmetric(S::ECDSA_NISTP521_SHA512, alg_id::ECDSA_P521)),
-        ("EdDSA", asymmetric(S::ED25519, alg_id::ED25519)),
-        ("HS256", Method::Hmac(hmac::HMAC_SHA256)),
-        ("HS384", Method::Hmac(hmac::HMAC_SHA384)),
-        ("HS512", Method::Hmac(hmac::HMAC_SHA512)),
-    ]
-};
-
-#[derive(Clone, Copy)]
-enum Method {
-    Asymmetric { scheme: SignatureScheme, key: AlgorithmIdentifier },
-    Hmac(hmac::Algorithm),
-}
-
-#[derive(Debug, thiserror::Error)]
-enum JwtError {
-    #[error("token has no signature")]
-    NoSignature,
-    #[error("token has no claims")]
-    NoClaims,
-    #[error("invalid signature")]
-    Signature,
-    #[error("token has expired")]
-    Expired,
-    #[error("token is not valid yet")]
-    NotYetValid,
-    #[error("unexpected alg {0:?}")]
-    Algorithm(String),
-    #[error("{0}")]
-    Base64(base64::DecodeError),
-    #[error("{0}")]
-    Json(#[from] serde_json::Error),
-}
+const SIGN_METHODS: &str =
+    "RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512";
 
 /// Signs and verifies tokens.
 pub struct JwtProvider {
-    /// The `alg` header value.
-    method: &'static str,
-    keys: Keys,
+    header: Header,
+    validation: Validation,
+    /// `None` if this member can only verify tokens.
+    private: Option<EncodingKey>,
+    public: DecodingKey,
     ttl: Duration,
 }
 
-enum Keys {
-    Asymmetric {
-        scheme: SignatureScheme,
-        /// `None` if this member can only verify tokens.
-        private: Option<Arc<dyn SigningKey>>,
-        public: PublicKey,
-    },
-    Hmac(hmac::Key),
+#[derive(Serialize)]
+struct IssuedClaims<'a> {
+    exp: u64,
+    revision: u64,
+    username: &'a str,
 }
 
-#[derive(Deserialize)]
-struct Header {
-    alg: String,
-}
-
-/// A token's claims. Numbers are floats, as in Go's JSON decoder.
+/// The claims of a verified token. Numbers are floats, as in Go's JSON decoder.
 #[derive(Deserialize)]
 struct Claims {
     username: String,
     revision: f64,
-    exp: Option<f64>,
-    nbf: Option<f64>,
 }
 
 fn read_key(
@@ -122,86 +59,59 @@ fn missing_key(detail: &str) -> TokenOptionsError {
     TokenOptionsError::new("auth: missing key data", detail)
 }
 
-impl Keys {
-    fn read(method: Method, options: &BTreeMap<&str, &str>) -> Result<Self, TokenOptionsError> {
-        let private = read_key(options, "priv-key")?;
-        let public = read_key(options, "pub-key")?;
-        let (scheme, key_type) = match method {
-            Method::Asymmetric { scheme, key } => (scheme, key),
-            Method::Hmac(algorithm) => {
-                let secret = private.filter(|secret| !secret.is_empty());
-                let secret =
-                    secret.ok_or_else(|| missing_key("set priv-key to the HMAC secret file"))?;
-                return Ok(Self::Hmac(hmac::Key::new(algorithm, &secret)));
-            }
+fn read_keys(
+    algorithm: Algorithm,
+    options: &BTreeMap<&str, &str>,
+) -> Result<(Option<EncodingKey>, DecodingKey), TokenOptionsError> {
+    let private_file = read_key(options, "priv-key")?;
+    let public_file = read_key(options, "pub-key")?;
+    let Some((scheme, key_type)) = backend::scheme(algorithm) else {
+        let secret = private_file.unwrap_or_default();
+        return match (EncodingKey::from_secret(&secret), DecodingKey::from_secret(&secret)) {
+            (Ok(private), Ok(public)) => Ok((Some(private), public)),
+            _ => Err(missing_key("set priv-key to the HMAC secret file")),
         };
-        let invalid_key =
-            |name: &str, error: &str| TokenOptionsError::invalid(format!("{name}: {error}"));
-        if !metastore_certificates::schemes().contains(&scheme) {
-            return Err(TokenOptionsError::invalid(
-                "this sign-method needs a binary built with `make build`",
-            ));
-        }
-        let private = private.map(|file| signing_key(&file)).transpose();
-        let private = private.map_err(|error| invalid_key("priv-key", &error.to_string()))?;
-        let derived =
-            private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
-        let configured = public.map(|file| PublicKey::from_pem(&file)).transpose();
-        let configured = configured.map_err(|error| invalid_key("pub-key", &error.to_string()))?;
-        for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
-            if key.as_ref().is_some_and(|key| key.algorithm != key_type.as_ref()) {
-                return Err(invalid_key(name, "the sign-method needs a different key type"));
-            }
-        }
-        let public = match (derived, configured) {
-            (Some(derived), Some(configured)) if derived != configured => {
-                return Err(TokenOptionsError::new(
-                    "auth: public and private keys don't match",
-                    "",
-                ));
-            }
-            (Some(key), _) | (None, Some(key)) => key,
-            (None, None) => {
-                return Err(missing_key("set priv-key, or set pub-key to only verify tokens"));
-            }
-        };
-        if private.as_ref().is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
-            return Err(invalid_key("priv-key", "the key is too short for the sign-method"));
-        }
-        Ok(Self::Asymmetric { scheme, private, public })
-    }
+    };
 
-    /// Signs `message`. Returns `None` without a private key.
-    fn sign(&self, message: &str) -> Option<Vec<u8>> {
-        match self {
-            Self::Hmac(key) => Some(hmac::sign(key, message.as_bytes()).as_ref().to_vec()),
-            Self::Asymmetric { scheme, private, .. } => {
-                let signer = private.as_ref()?.choose_scheme(&[*scheme])?;
-                let signature = signer
-                    .sign(message.as_bytes())
-                    .inspect_err(|error| tracing::error!(%error, "failed to sign a JWT token"))
-                    .ok()?;
-                match ecdsa::scalar_bytes(*scheme) {
-                    Some(scalar_len) => ecdsa::from_der(&signature, scalar_len),
-                    None => Some(signature),
-                }
-            }
-        }
-    }
+    let invalid_key =
+        |name: &str, error: &str| TokenOptionsError::invalid(format!("{name}: {error}"));
+    let private = private_file.as_deref().map(signing_key).transpose();
+    let private = private.map_err(|error| invalid_key("priv-key", &error.to_string()))?;
+    let derived =
+        private.as_ref().and_then(|key| PublicKey::from_der(key.public_key()?.as_ref()).ok());
+    let configured = public_file.map(|file| PublicKey::from_pem(&file)).transpose();
+    let configured = configured.map_err(|error| invalid_key("pub-key", &error.to_string()))?;
 
-    fn verify(&self, message: &str, signature: &[u8]) -> bool {
-        match self {
-            Self::Hmac(key) => hmac::verify(key, message.as_bytes(), signature).is_ok(),
-            Self::Asymmetric { scheme, public, .. } => {
-                let signature = match ecdsa::scalar_bytes(*scheme) {
-                    Some(scalar_len) if signature.len() != 2 * scalar_len => return false,
-                    Some(_) => ecdsa::to_der(signature),
-                    None => signature.to_vec(),
-                };
-                public.verify_signature(*scheme, message.as_bytes(), &signature)
-            }
+    for (name, key) in [("priv-key", &derived), ("pub-key", &configured)] {
+        if key.as_ref().is_some_and(|key| key.algorithm != key_type.as_ref()) {
+            return Err(invalid_key(name, "the sign-method needs a different key type"));
         }
     }
+    let public = match (derived, configured) {
+        (Some(derived), Some(configured)) if derived != configured => {
+            return Err(TokenOptionsError::new("auth: public and private keys don't match", ""));
+        }
+        (Some(key), _) | (None, Some(key)) => key,
+        (None, None) => {
+            return Err(missing_key("set priv-key, or set pub-key to only verify tokens"));
+        }
+    };
+    if private.is_some_and(|key| key.choose_scheme(&[scheme]).is_none()) {
+        return Err(invalid_key("priv-key", "the key is too short for the sign-method"));
+    }
+    Ok(backend::wrap_keys(algorithm, private_file.as_deref(), &public))
+}
+
+/// etcd's rules: `exp` and `nbf` are optional and exact, and other standard claims are ignored.
+fn validation(algorithm: Algorithm) -> Validation {
+    let mut validation = Validation::new(algorithm);
+    validation.required_spec_claims.clear();
+    validation.validate_aud = false;
+    validation.validate_nbf = true;
+    validation.leeway = 0;
+    // As in golang-jwt, `exp` is exclusive.
+    validation.reject_tokens_expiring_in_less_than = 1;
+    validation
 }
 
 impl JwtProvider {
@@ -224,70 +134,42 @@ impl JwtProvider {
         if !unknown.is_empty() {
             tracing::warn!(keys = ?unknown, "unknown JWT options");
         }
+
         let name = options.get("sign-method").copied().unwrap_or_default();
-        let Some((name, method)) = METHODS.iter().find(|(known, _)| *known == name) else {
-            let known = METHODS.map(|(name, _)| name).join(", ");
-            let detail = format!("sign-method must be one of {known}, not {name:?}");
-            return Err(TokenOptionsError::invalid(detail));
-        };
-        Ok(Self { method: name, keys: Keys::read(*method, options)?, ttl })
+        let algorithm = name.parse().map_err(|_| {
+            TokenOptionsError::invalid(match name {
+                "ES512" => format!("ES512 is not supported: create a key for {SIGN_METHODS}"),
+                _ => format!("sign-method must be {SIGN_METHODS}, not {name:?}"),
+            })
+        })?;
+        let (private, public) = read_keys(algorithm, options)?;
+
+        backend::install();
+        let (header, validation) = (Header::new(algorithm), validation(algorithm));
+        Ok(Self { header, validation, private, public, ttl })
     }
 
     /// Issues a token for a user at an auth revision. Returns `None` without a private key.
     pub fn sign(&self, username: &str, revision: u64) -> Option<String> {
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.sign_claims(&json!({
-            "username": username,
-            "revision": revision,
-            "exp": since_epoch.saturating_add(self.ttl).as_secs(),
-        }))
+        let exp = since_epoch.saturating_add(self.ttl).as_secs();
+        self.sign_claims(&IssuedClaims { exp, revision, username })
     }
 
-    fn sign_claims(&self, claims: &serde_json::Value) -> Option<String> {
-        let header = json!({"alg": self.method, "typ": "JWT"});
-        let [header, claims] = [&header, claims].map(|part| BASE64.encode(part.to_string()));
-        let message = format!("{header}.{claims}");
-        let signature = BASE64.encode(self.keys.sign(&message)?);
-        Some(format!("{message}.{signature}"))
+    fn sign_claims(&self, claims: &impl Serialize) -> Option<String> {
+        jsonwebtoken::encode(&self.header, claims, self.private.as_ref()?)
+            .inspect_err(|error| tracing::error!(%error, "failed to sign a JWT token"))
+            .ok()
     }
 
     /// Verifies a token and returns its identity, or `None` if it is invalid or expired.
     pub fn verify(&self, token: &str) -> Option<Identity> {
-        match self.claims(token) {
-            Ok(claims) => Some(Identity {
-                username: claims.username.into(),
-                // etcd truncates the fraction, too.
-                revision: claims.revision as u64,
-            }),
-            Err(error) => {
-                tracing::warn!(%error, "failed to parse a JWT token");
-                None
-            }
-        }
-    }
-
-    /// Verifies a token's signature and validity period, and returns its claims.
-    fn claims(&self, token: &str) -> Result<Claims, JwtError> {
-        let (message, signature) = token.rsplit_once('.').ok_or(JwtError::NoSignature)?;
-        let (header, claims) = message.split_once('.').ok_or(JwtError::NoClaims)?;
-        let decode = |part: &str| BASE64.decode(part).map_err(JwtError::Base64);
-        let header: Header = serde_json::from_slice(&decode(header)?)?;
-        if header.alg != self.method {
-            return Err(JwtError::Algorithm(header.alg));
-        }
-        if !self.keys.verify(message, &decode(signature)?) {
-            return Err(JwtError::Signature);
-        }
-        let claims: Claims = serde_json::from_slice(&decode(claims)?)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64();
-        // As in golang-jwt, `exp` is exclusive.
-        if claims.exp.is_some_and(|end| now >= end) {
-            return Err(JwtError::Expired);
-        }
-        if claims.nbf.is_some_and(|start| now < start) {
-            return Err(JwtError::NotYetValid);
-        }
-        Ok(claims)
+        let token = jsonwebtoken::decode::<Claims>(token, &self.public, &self.validation);
+        let token =
+            token.inspect_err(|error| tracing::warn!(%error, "failed to parse a JWT token"));
+        let Claims { username, revision } = token.ok()?.claims;
+        // etcd truncates the fraction, too.
+        Some(Identity { username: username.into(), revision: revision as u64 })
     }
 }
 
@@ -304,6 +186,7 @@ mod tests {
     use rsa::pkcs1::{EncodeRsaPrivateKey as _, EncodeRsaPublicKey as _};
     use rsa::pkcs8::{EncodePrivateKey as _, EncodePublicKey as _, LineEnding};
     use rsa::sha2::digest::common::getrandom::SysRng;
+    use serde_json::json;
 
     use super::*;
 
@@ -341,9 +224,6 @@ mod tests {
             let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
             write_keys(kind, &key.serialize_pem(), &key.public_key_pem());
         }
-        let p521 = p521::SecretKey::generate();
-        let public = p521.public_key().to_public_key_pem(line_ending).unwrap();
-        write_keys("p521", &p521.to_sec1_pem(line_ending).unwrap(), &public);
         write_keys("secret", name, "");
     }
 
@@ -352,7 +232,7 @@ mod tests {
         JwtProvider::from_options(&options).map_err(|error| error.to_string())
     }
 
-    const METHODS: [(&str, &str); 16] = [
+    const METHODS: [(&str, &str); 15] = [
         ("RS256", "rsa"),
         ("RS384", "rsa"),
         ("RS512", "rsa-pkcs1"),
@@ -361,7 +241,6 @@ mod tests {
         ("PS512", "rsa"),
         ("ES256", "p256"),
         ("ES384", "p384"),
-        ("ES512", "p521"),
         ("EdDSA", "ed"),
         ("HS256", "secret"),
         ("HS384", "secret"),
@@ -444,17 +323,19 @@ mod tests {
     }
 
     #[test]
-    fn an_es512_token_is_valid_only_between_nbf_and_exp() {
+    fn a_token_is_valid_only_between_nbf_and_exp() {
         let dir = tempfile::tempdir().unwrap();
-        make_keys(dir.path(), "own");
-        let key = dir.path().join("own-p521.key");
+        let key = dir.path().join("key");
+        std::fs::write(&key, rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
         let key = key.to_str().unwrap();
-        let provider = provider(&[("sign-method", "ES512"), ("priv-key", key)]).unwrap();
+        let provider = provider(&[("sign-method", "ES256"), ("priv-key", key)]).unwrap();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         for (times, is_valid) in [
             (json!({}), true),
             (json!({"exp": now + 60, "nbf": now - 60}), true),
+            (json!({"nbf": now, "aud": "other", "sub": 1}), true),
             (json!({"exp": now}), false),
+            (json!({"exp": -1}), false),
             (json!({"nbf": now + 60}), false),
             (json!({"exp": "soon"}), false),
         ] {
@@ -469,8 +350,15 @@ mod tests {
             tampered[index] = if tampered[index] == b'a' { b'b' } else { b'a' };
             assert!(provider.verify(std::str::from_utf8(&tampered).unwrap()).is_none());
         }
-        let unsigned = "eyJhbGciOiJub25lIn0.e30.";
-        assert_eq!(provider.claims(unsigned).err().unwrap().to_string(), "unexpected alg \"none\"");
+        // The header is {"alg":"none"}, and the claims are {"username":"a","revision":1}.
+        let unsigned = "eyJhbGciOiJub25lIn0.eyJ1c2VybmFtZSI6ImEiLCJyZXZpc2lvbiI6MX0.";
+        assert_eq!(provider.verify(unsigned), None);
+    }
+
+    #[test]
+    fn es512_is_rejected_with_the_alternatives() {
+        let error = provider(&[("sign-method", "ES512")]).err().unwrap();
+        assert!(error.contains("ES512 is not supported") && error.contains("ES384"), "{error}");
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! Unlike `metastore-auth`, which checks permissions, this crate reads key files and the clock.
 
-mod ecdsa;
+mod backend;
 mod jwt;
 
 use std::collections::BTreeMap;
