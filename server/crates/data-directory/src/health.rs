@@ -140,6 +140,9 @@ pub struct Health {
     /// What was last persisted. Locked while the file is being written.
     stored: Mutex<HealthRecord>,
     is_scrub_requested: AtomicBool,
+    is_fetching: AtomicBool,
+    /// The kind of the latest repair that this process has finished.
+    repaired: Mutex<Option<CorruptionKind>>,
     /// The corruption that an earlier process recorded.
     inherited: Option<Corruption>,
     /// The latest failed read of this process, unless a verification has passed since.
@@ -188,6 +191,8 @@ impl Health {
             record: Mutex::new(record),
             stored: Mutex::new(stored.unwrap_or_default()),
             is_scrub_requested: AtomicBool::new(false),
+            is_fetching: AtomicBool::new(false),
+            repaired: Mutex::default(),
         })
     }
 
@@ -257,6 +262,16 @@ impl Health {
     /// The kind of corruption that is being repaired.
     pub fn kind_under_repair(&self) -> Option<CorruptionKind> {
         self.record.lock().repair.as_ref().map(|repair| repair.kind)
+    }
+
+    /// The kind of corruption that is being repaired, or that this process has repaired.
+    pub fn kind_of_latest_repair(&self) -> Option<CorruptionKind> {
+        self.kind_under_repair().or_else(|| *self.repaired.lock())
+    }
+
+    /// Records whether the member is trying to fetch a replacement for its store.
+    pub fn set_fetching(&self, is_fetching: bool) {
+        self.is_fetching.store(is_fetching, Ordering::Relaxed);
     }
 
     /// Counts a corrupt snapshot. No repair is needed, because the member builds a new snapshot.
@@ -430,6 +445,8 @@ impl Health {
                  then restore a snapshot, or salvage the data as docs/self-healing.md describes"
             } else if *state != State::Damaged {
                 "a read has failed, and the member is verifying its files"
+            } else if self.is_fetching.load(Ordering::Relaxed) {
+                "the member is fetching a new store from the leader; its log shows any failures"
             } else if record.is_rate_limited() {
                 Obstacle::FailingDisk.advice()
             } else {
@@ -463,6 +480,7 @@ impl StorageHealth for Health {
         let record = &mut *self.record.lock();
         let Some(recovery) = recovery else {
             if let Some(repair) = record.repair.take() {
+                *self.repaired.lock() = Some(repair.kind);
                 tracing::info!(kind = ?repair.kind, "finished storage repair");
                 event(Level::Info, "Storage repaired".to_owned());
             }

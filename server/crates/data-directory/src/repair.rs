@@ -139,8 +139,12 @@ impl Storage {
             }
         };
 
-        // No repair has used it, and it would soon be outdated.
-        replacement::remove(&self.member_directory)?;
+        // Beside a damaged store, the replacement may be the last intact copy of the data.
+        if self.health.is_store_corrupt() {
+            replacement::remove_unfinished(&self.member_directory)?;
+        } else {
+            replacement::remove(&self.member_directory)?;
+        }
 
         // A full disk must not prevent startup.
         self.health
@@ -207,6 +211,9 @@ impl Storage {
         let Corruption { kind, state, reason, .. } = corruption.clone();
         // RocksDB repeats a background error until it is reopened, so verify in this process too.
         let needs_verification = !corruption.has_failed_after_restart || corruption.is_inconsistent;
+        // A switch to a replacement loses nothing, and must not outlast the liveness probe.
+        let replacement = engines.replacement();
+        let needs_verification = needs_verification && replacement.is_none();
         if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
             self.health.record_passed_verification(Some(&corruption));
             return Ok(None);
@@ -228,7 +235,7 @@ impl Storage {
         };
 
         let mut situation = self.health.situation(kind, condition);
-        if log.as_ref().is_some_and(|log| engines.has_replacement(log.purged)) {
+        if replacement.zip(log.as_ref()).is_some_and(|(new, log)| new.position >= log.purged) {
             situation.replacement = Replacement::Verified;
         }
         let is_repaired = match decide(state, &situation) {

@@ -1,12 +1,13 @@
 //! The snapshot that a running member fetches from the leader to replace its damaged store.
 //!
-//! It lives in `<data-dir>/member/replacement/` until the member restarts. It then becomes the
-//! member's own snapshot, from which the store is rebuilt.
+//! It is received in `<data-dir>/member/unfinished-replacement/`, and renamed to `replacement/` once
+//! it is verified. At the next start it becomes the member's own snapshot, from which the store is
+//! rebuilt.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use metastore_consensus::state_machine::{AppliedState, LogPosition};
+use metastore_consensus::state_machine::AppliedState;
 use metastore_raft_log::{Disk, RealDisk};
 use metastore_store::EngineError;
 
@@ -15,37 +16,35 @@ use crate::engines::{
     write_marker,
 };
 
-const DIRECTORY_NAME: &str = "replacement";
+pub(crate) const DIRECTORY_NAME: &str = "replacement";
+const UNFINISHED_NAME: &str = "unfinished-replacement";
 
 impl EngineDirectory {
-    /// Returns an empty directory for a replacement. An earlier replacement is deleted.
-    pub fn replacement_directory(&self) -> Result<PathBuf, EngineError> {
+    /// Returns an empty directory in which to receive a replacement.
+    pub fn unfinished_replacement(&self) -> Result<PathBuf, EngineError> {
         self.remove_replacement()?;
-        let path = self.root.join(DIRECTORY_NAME);
+        let path = self.root.join(UNFINISHED_NAME);
         fs::create_dir(&path).map_err(io_error(format!("create {}", path.display())))?;
-        sync_directory(&self.root)?;
         Ok(path)
     }
 
-    /// Marks the replacement as complete. Its files must be synced and verified.
+    /// Completes the received replacement. Its files must be synced and verified.
     pub fn complete_replacement(&self, applied: &AppliedState) -> Result<(), EngineError> {
-        write_marker(&self.root.join(DIRECTORY_NAME), applied)
+        let unfinished = self.root.join(UNFINISHED_NAME);
+        write_marker(&unfinished, applied)?;
+        fs::rename(&unfinished, self.root.join(DIRECTORY_NAME))
+            .map_err(io_error(format!("complete {}", unfinished.display())))?;
+        sync_directory(&self.root)
     }
 
-    /// Deletes the replacement, if there is one.
+    /// Deletes the replacement, whether it is complete or not.
     pub fn remove_replacement(&self) -> Result<(), EngineError> {
         remove(&self.root)
     }
 
-    /// Whether the replacement is complete and intact, and a log that was purged up to `purged`
-    /// continues it.
-    pub(crate) fn has_replacement(&self, purged: Option<LogPosition>) -> bool {
-        let directory = self.root.join(DIRECTORY_NAME);
-        let marker = fs::read(directory.join(COMPLETE_MARKER)).ok();
-        marker.and_then(|bytes| decode_marker(&bytes)).is_some_and(|applied| {
-            applied.position >= purged
-                && self.verify(&directory, &mut |_| {}).is_ok_and(|actual| actual == applied)
-        })
+    /// The state of the complete replacement, if there is one.
+    pub fn replacement(&self) -> Option<AppliedState> {
+        decode_marker(&fs::read(self.root.join(DIRECTORY_NAME).join(COMPLETE_MARKER)).ok()?)
     }
 }
 
@@ -54,7 +53,18 @@ pub(crate) fn exists(member_directory: &Path) -> io::Result<bool> {
 }
 
 pub(crate) fn remove(member_directory: &Path) -> Result<(), EngineError> {
-    remove_directory(&member_directory.join(DIRECTORY_NAME))
+    // Rename it first, so that a crash cannot leave a part of it that looks complete.
+    remove_unfinished(member_directory)?;
+    let complete = member_directory.join(DIRECTORY_NAME);
+    match fs::rename(&complete, member_directory.join(UNFINISHED_NAME)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(io_error(format!("remove {}", complete.display()))(error)),
+        Ok(()) => remove_unfinished(member_directory),
+    }
+}
+
+pub(crate) fn remove_unfinished(member_directory: &Path) -> Result<(), EngineError> {
+    remove_directory(&member_directory.join(UNFINISHED_NAME))
 }
 
 /// Makes the replacement the member's snapshot. The member must have no other.

@@ -14,6 +14,12 @@ pub(crate) struct DiskSpace {
 }
 
 impl Member {
+    /// The free bytes on the store's disk. `None` if `statvfs` fails.
+    pub(crate) fn free_store_bytes(&self) -> Option<u64> {
+        let disk = statvfs(self.options.directories.first()?).ok()?;
+        Some(disk.f_bavail * disk.f_frsize)
+    }
+
     /// Returns the space on the store disk or the Raft log disk, whichever has less free space. `None` if `statvfs`
     /// fails.
     pub(crate) fn disk_space(&self) -> Option<DiskSpace> {

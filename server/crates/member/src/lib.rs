@@ -65,7 +65,7 @@ pub struct MemberOptions {
     pub name: String,
     /// `--advertise-client-urls`.
     pub client_urls: Vec<String>,
-    /// The directories of the store and the Raft log (WAL).
+    /// The directory of the store, and then that of the Raft log (WAL) if it has its own.
     pub directories: Vec<PathBuf>,
     /// `--max-learners`.
     pub learners_max: usize,

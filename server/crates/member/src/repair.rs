@@ -36,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay between verifications and between attempts to start a repair, in election timeouts. It
 /// leaves time for the election that follows a failed leadership transfer.
 const RETRY_ELECTION_TIMEOUTS: u32 = 3;
+/// How often that delay doubles while fetching a replacement keeps failing.
+const FETCH_BACKOFF_DOUBLINGS_MAX: u32 = 7;
 /// How long a stopped member waits for a leader before it tries its own files again.
 const WAIT_ELECTION_TIMEOUTS: u32 = 10;
 /// How long a leader's scrub vouches for its storage. It spans the damaged member's restart.
@@ -61,21 +63,30 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
     // Damage that an earlier process confirmed may be gone, for example if a volume has returned.
     let mut is_inherited = member.health.state() == State::Damaged;
     let (mut logged, mut replacement) = (None, Replacement::Missing);
+    // When to fetch again, and how many attempts have failed.
+    let (mut fetch_at, mut failures) = (Instant::now(), 0);
     while replication.sleep(POLL_INTERVAL).await {
         member.record_peers();
         if std::mem::take(&mut is_inherited) || matches!(member.health.state(), State::Suspect(_)) {
             // The scrub records its result.
             let _ = member.scrub(ScrubRate::Urgent).await;
         }
-        let Some(Corruption { kind, state, .. }) = member.health.corruption() else {
+        let Some(corruption) = member.health.corruption() else {
             if std::mem::replace(&mut replacement, Replacement::Missing) == Replacement::Verified {
                 member.remove_replacement().await;
             }
+            (fetch_at, failures) = (Instant::now(), 0);
             continue;
         };
 
+        let (kind, state) = (corruption.kind, corruption.state);
         if kind != CorruptionKind::Log && state != State::Suspect(0) && replication.is_leader() {
             member.transfer_to_intact_voter().await;
+        }
+
+        // Even asking the leader makes it scrub.
+        if Instant::now() < fetch_at && !corruption.has_wrong_values() {
+            continue;
         }
 
         let log = member.health.log_condition(replication.consensus.log_state().last);
@@ -89,6 +100,7 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             member.look_for_replacement(&mut situation).await;
         }
         let action = decide(state, &situation);
+        member.health.set_fetching(action == Action::FetchStore);
         if let Action::Wait(obstacle) = action
             && logged.replace(obstacle) != Some(obstacle)
         {
@@ -100,7 +112,11 @@ pub async fn wait_until_repair_is_due(member: Arc<Member>) {
             Action::Wait(Obstacle::UnverifiedLeader) => POLL_INTERVAL,
             Action::FetchStore => {
                 replacement = member.fetch_replacement().await;
-                if replacement == Replacement::Missing { retry_delay } else { Duration::ZERO }
+                if replacement == Replacement::Missing {
+                    fetch_at = Instant::now() + retry_delay * (1 << failures);
+                    failures = FETCH_BACKOFF_DOUBLINGS_MAX.min(failures + 1);
+                }
+                Duration::ZERO
             }
             Action::Run | Action::Verify | Action::Wait(_) => retry_delay,
             Action::Stop
@@ -148,7 +164,9 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
     else {
         return Ok(());
     };
-    let Some(restart) = restart.or(corruption.has_wrong_values().then_some(Restart::Failed)) else {
+    let restart = restart.or(corruption.has_wrong_values().then_some(Restart::Failed));
+    let Some(restart) = restart.or_else(|| engines.replacement().map(|_| Restart::ForRepair))
+    else {
         return Ok(());
     };
 
@@ -197,7 +215,9 @@ async fn replace_from_leader<F: Future<Output = Vec<RepairSource>>>(
             if let Some(RepairSource { leader, voters, up_to_date }) = newest {
                 // Another member may have stopped since this one decided to restart.
                 let member = storage.log_identity.member_id.0;
-                let is_spare = leader.has_quorum && can_spare(member, &voters, &up_to_date);
+                // Of two voters, the leader has no quorum while this one is stopped.
+                let is_confirmed = leader.has_quorum || voters.len() == 2;
+                let is_spare = is_confirmed && can_spare(member, &voters, &up_to_date);
                 situation.is_needed = can_run && !is_spare;
                 situation.leader = Some(leader);
             }
@@ -254,7 +274,8 @@ impl Member {
         let reader = self.keyspace.reader();
         let copied = if reader.engine().is_persistent() { None } else { reader.size().ok() };
         let needed = HEADROOM_BYTES + copied.map_or(0, |size| size.physical_bytes);
-        self.disk_space().is_some_and(|space| space.free < needed)
+        self.free_store_bytes().is_some_and(|free| free < needed)
+            || self.disk_space().is_some_and(|space| space.free < HEADROOM_BYTES)
     }
 
     /// Fetches a snapshot from the leader, and verifies it.
@@ -276,7 +297,7 @@ impl Member {
         let replication = &self.replication;
         let leader = replication.leader().filter(|id| *id != replication.member_id);
         let leader = leader.ok_or_else(|| io::Error::other("no other member is the leader"))?;
-        let free = self.disk_space().map_or(u64::MAX, |space| space.free);
+        let free = self.free_store_bytes().unwrap_or(u64::MAX);
         let bytes_max = free.saturating_sub(HEADROOM_BYTES);
         if bytes_max == 0 {
             return Err(io::ErrorKind::StorageFull.into());
@@ -284,8 +305,18 @@ impl Member {
 
         let state_machine = Arc::clone(&self.state_machine);
         let directory =
-            state_machine.engines().replacement_directory().map_err(io::Error::other)?;
-        let applied = replication.consensus.fetch_snapshot(leader, &directory, bytes_max).await?;
+            state_machine.engines().unfinished_replacement().map_err(io::Error::other)?;
+        let must_stop = async {
+            let has_wrong_values =
+                || self.health.corruption().is_some_and(|it| it.has_wrong_values());
+            while !has_wrong_values() && !replication.is_leader() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let applied = tokio::select! {
+            fetched = replication.consensus.fetch_snapshot(leader, &directory, bytes_max) => fetched?,
+            () = must_stop => return Err(io::Error::other("the member must first stop or step down")),
+        };
 
         let verify = move || {
             state_machine.verify_snapshot(&directory, &applied).map_err(io::Error::other)?;

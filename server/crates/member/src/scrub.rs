@@ -183,7 +183,8 @@ impl Member {
 
 /// Frees disk space for the repair in progress, and cleans up once it has finished.
 pub(crate) async fn clean_up_after_repair(member: Arc<Member>) {
-    let Some(kind) = member.health.kind_under_repair().filter(|_| member.options.use_os_threads)
+    let Some(kind) =
+        member.health.kind_of_latest_repair().filter(|_| member.options.use_os_threads)
     else {
         return;
     };

@@ -419,7 +419,7 @@ async fn cluster_that_is_fetching(size: usize) -> (Cluster, usize, usize) {
     let responses = Direction { bytes_per_second: Some(20_000), ..Direction::default() };
     cluster.relays[leader].set(Link { responses, ..Link::default() });
     damage_running_store(&cluster.members[follower]).await;
-    let replacement = cluster.members[follower].data_dir().join("member/replacement");
+    let replacement = cluster.members[follower].data_dir().join("member/unfinished-replacement");
     eventually("the transfer begins", TIMEOUT, || async {
         files(&replacement, "").pop().map(drop).ok_or_else(String::new)
     })
@@ -468,6 +468,48 @@ async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
         cluster.members[leader].respawn();
         wait_for_log(&cluster.members[follower], &["finished storage repair"]).await;
         assert_heals(&cluster.members[follower], "the third member is back").await;
+    })
+    .await;
+}
+
+/// The member has its replacement, but may not restart while the third member is down.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_is_killed_keeps_its_replacement_and_needs_no_leader() {
+    with_test_timeout(async {
+        let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
+        cluster.members[3 - leader - follower].kill();
+        cluster.relays[leader].set(Link::default());
+        wait_for_log(&cluster.members[follower], &["form an up-to-date quorum"]).await;
+        cluster.members.iter_mut().for_each(Member::kill);
+
+        let member = &mut cluster.members[follower];
+        member.respawn();
+        wait_for_log(member, &["finished storage repair"]).await;
+        cluster.members[3 - leader - follower].respawn();
+        assert_heals(&cluster.members[follower], "switched alone").await;
+    })
+    .await;
+}
+
+/// Without space for a replacement, the member restarts while it could still run.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_of_two_members_repairs_its_store_without_a_replacement() {
+    with_test_timeout(async {
+        let mut cluster = Cluster::start_with(Binary::MetaStore, 2, &[NO_HASH_CHECK]).await;
+        fill(&cluster.members[0]).await;
+        let follower = 1 - cluster.leader().await;
+        let member = &mut cluster.members[follower];
+        member.terminate().await;
+        let directory = member.data_dir().join("member");
+        corrupt_cold_value(&directory.join("store"));
+        let health = Health::open(&directory, Vec::new()).unwrap();
+        health.report(CorruptionKind::Store, "a checksum mismatch");
+        health.record_failed_verification(health.corruption().as_ref());
+        assert!(health.record_restart(Restart::ForRepair));
+
+        member.respawn();
+        assert_heals(member, "two members").await;
+        assert!(!member.log().contains("form an up-to-date quorum"));
     })
     .await;
 }
