@@ -10,9 +10,10 @@ use std::time::Duration;
 use metastore_grpc::in_process::one_message;
 use metastore_grpc::rpc;
 use metastore_proto::etcdserverpb as pb;
-use metastore_proto::v3lockpb::LockRequest;
+use metastore_proto::v3lockpb::{LockRequest, UnlockRequest};
 use metastore_tests::raw_http::HttpRequest;
 use metastore_tests::{Binary, Client, Cluster, Member, MemberBuilder, eventually};
+use prost::Message;
 use serde_json::{Value, json};
 
 use crate::access::{MutualTls, PASSWORD, call, enable_authentication, log_in, send};
@@ -186,10 +187,55 @@ async fn a_transaction_shows_the_branch_that_ran_however_large_its_values_are() 
 
         let keys = json!([
             {"op": "compare", "key": "a"},
-            {"op": "put", "key": "%FF"},
+            {"op": "put", "key": "\u{fffd}", "key_base64": "/w=="},
             {"op": "delete", "key": "a", "deleted": 1},
         ]);
         log.expect(&[json!({"keys": keys}), json!({"keys": [{"op": "get", "key": "a"}]})]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_cannot_choose_what_its_line_says() {
+    with_test_timeout(async {
+        let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes"]).await;
+        let client = member.client();
+        let mut log = AuditLog::skipping_earlier_lines(&member).await;
+
+        // A field with the wrong wire type is ignored, and the last value of a field wins.
+        let name = |name: String| name.encode_to_vec();
+        let parts =
+            [vec![8, 0], name("decoy".into()), name("x".repeat(20_000)), name("role".into())];
+        let body = http_body_util::Full::new(metastore_grpc::frame::framed(&parts.concat()));
+        call(&client, &rpc::ROLE_ADD, None, tonic::body::Body::new(body)).await.unwrap();
+
+        let unlock = UnlockRequest { key: "any key".into() };
+        call(&client, &rpc::UNLOCK, None, one_message(&unlock)).await.unwrap();
+        let deleted = json!({"keys": [{"op": "delete", "key": "any key"}]});
+        log.expect(&[json!({"request": {"name": "role"}}), deleted]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn anonymous_clients_can_neither_flood_the_log_nor_hide_other_denials() {
+    with_test_timeout(async {
+        let flags = ["--bcrypt-cost=4", "--audit-level=writes"];
+        let member = start_with_flags(Binary::MetaStore, &flags).await;
+        let client = member.client();
+        enable_authentication(&client).await;
+
+        // These fail their validation, which precedes the check of permissions.
+        let invalid = put_txn((0..129).map(|_| "\x01".repeat(1000)), 0);
+        while member.metric(DROPPED) == 0.0 {
+            assert!(member.log().len() < 10 << 20);
+            client.kv.clone().txn(invalid.clone()).await.unwrap_err();
+        }
+
+        let token = log_in(&client, "nobody").await;
+        let leader = metastore_proto::v3electionpb::LeaderRequest { name: "election".into() };
+        call(&client, &rpc::OBSERVE, Some(&token), one_message(&leader)).await.unwrap();
+        wait_for_log(&member, &["nobody", "Observe", "PermissionDenied"]).await;
     })
     .await;
 }
@@ -221,8 +267,8 @@ async fn a_stalled_output_drops_lines_and_reports_it() {
         let outputs = format!("--log-outputs=stderr,{}", path.display());
         let member = start_with_flags(Binary::MetaStore, &["--audit-level=writes", &outputs]).await;
 
-        // Each of these characters is logged as nine.
-        let txn = put_txn((0..128).map(|number| format!("{number}{}", "€".repeat(340))), 0);
+        // Each of these characters is logged as six.
+        let txn = put_txn((0..128).map(|number| format!("{number}{}", "\x01".repeat(1000))), 0);
         while member.metric(DROPPED) == 0.0 {
             member.client().kv.txn(txn.clone()).await.unwrap();
         }
@@ -245,7 +291,7 @@ async fn the_guide_finds_who_deleted_a_prefix() {
         let client = |name| Client::tls(&tls.address, tls.config(name));
         client("alice").put("/app/config", VALUE).await.unwrap();
         delete(&client("bob"), "/api/", "/api0").await;
-        delete(&client("mallory"), "/app/", "/app0").await;
+        delete(&client("mallory"), "/app/con", "/app/coo").await;
         wait_for_log(&member, &["mallory"]).await;
 
         let directory = tempfile::tempdir().unwrap();

@@ -176,7 +176,7 @@ impl Call {
         let mut metrics = CallMetrics::start(rpc, &parts.headers);
         metrics.received(1, message.len());
         let caller = || Caller::new(&services, &parts.headers, &extensions, remote);
-        let audit = Audit::for_rpc(&services, policy, caller, &request, &|| message.clone());
+        let audit = Audit::for_rpc(&services, policy, caller, &request);
         prepare_delegation(policy, &mut extensions, remote);
 
         let credentials = if services.keyspace().auth().is_enabled() {
@@ -305,6 +305,8 @@ pub struct StreamCall {
     pub extensions: Extensions,
     /// The caller's address, or `None` for Unix sockets.
     pub remote: Option<SocketAddr>,
+    /// The audit line for opening a server-streaming call.
+    pub opening: Audit,
     policy: RpcPolicy,
     caller: Caller,
     requires_leader: bool,
@@ -337,6 +339,7 @@ impl StreamCall {
             headers,
             extensions,
             remote,
+            opening: Audit::default(),
             policy,
             caller,
             requires_leader,
@@ -401,11 +404,11 @@ where
         let message = Requests::new(body, services.options().receive_bytes_max).single().await?;
         let request: Req = call::decode(&message)?;
         let caller = || Caller::new(&services, &head.headers, &head.extensions, remote);
-        let audit = Audit::for_rpc(&services, policy, caller, &request, &|| message.clone());
+        let audit = Audit::for_rpc(&services, policy, caller, &request);
 
         let admitted = StreamCall::begin(services, policy, head, remote, learner_policy(&request));
         let responses = match admitted.await {
-            Ok(call) => handler(call, request).await,
+            Ok(call) => handler(StreamCall { opening: audit.clone(), ..call }, request).await,
             Err(error) => Err(error.into()),
         };
         audit.end(responses.as_ref().map(|_| &()));

@@ -10,7 +10,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use http::{Extensions, HeaderMap, Request, StatusCode};
 use metastore_grpc::connection::{ClientAddress, TlsMarker};
 use metastore_grpc::counters::CODE_NAMES;
@@ -18,21 +17,20 @@ use metastore_grpc::{Rpc, rpc};
 use metastore_keyspace::auth::Credentials;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::AuthenticateRequest;
-use metastore_telemetry::audit::{self, AuditLevel};
+use metastore_telemetry::audit::{self, AuditLevel, RateLimit};
 use parking_lot::Mutex;
 use prost::Message;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use self::subject::{Response, Subject, truncate};
+use self::subject::{AnyMessage, Subject, truncate};
 use crate::Services;
 use crate::policy::{RpcPolicy, credentials};
 
 const DENIALS: [EtcdError; 3] =
     [EtcdError::PermissionDenied, EtcdError::UserEmpty, EtcdError::InvalidAuthToken];
-/// A line lists at most this many key ranges.
-const RANGES_MAX: usize = 1024;
-const DENIED_RANGES_MAX: usize = 16;
+/// How many key ranges are listed for a call that has certainly changed nothing.
+const REJECTED_RANGES_MAX: usize = 16;
 
 /// Request extension that says what has made an in-process call.
 #[derive(Clone)]
@@ -98,8 +96,7 @@ impl Caller {
 
     /// Begins the line for one request of a stream, such as the creation of a watch.
     pub(crate) fn audit<Req: Message + 'static>(&self, policy: RpcPolicy, request: &Req) -> Audit {
-        let encoded = || request.encode_to_vec().into();
-        Audit::for_rpc(&self.services, policy, || self.clone(), request, &encoded)
+        Audit::for_rpc(&self.services, policy, || self.clone(), request)
     }
 }
 
@@ -143,35 +140,37 @@ impl Line {
         line
     }
 
-    fn is_denial(&self, status: &Status) -> bool {
-        let is_login = self.rpc.is_some_and(|rpc| rpc.path() == rpc::AUTHENTICATE.path());
-        // The Lock and Election services keep only the text of an error.
-        matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
-            || DENIALS.iter().any(|denial| denial.text() == status.message())
-            || is_login && status.code() != Code::Ok && !EtcdError::AuthNotEnabled.matches(status)
-    }
-
     fn write(&mut self, status: &Status) {
         if std::mem::replace(&mut self.is_written, true) {
             return;
         }
+
+        let has_failed = status.code() != Code::Ok;
+        let is_login = self.rpc.is_some_and(|rpc| rpc.path() == rpc::AUTHENTICATE.path());
+        let is_failed_login = is_login && has_failed && !EtcdError::AuthNotEnabled.matches(status);
+        // The Lock and Election services keep only the text of an error.
+        let is_denial = matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated)
+            || DENIALS.iter().any(|denial| denial.text() == status.message());
         let services = &self.caller.services;
-        let is_denial = self.is_denial(status);
-        let is_logged = if is_denial {
-            services.logs(AuditLevel::Writes) || audit::admit_denial()
-        } else {
-            services.logs(self.level)
-        };
-        if !is_logged {
+        if !(is_failed_login || is_denial || services.logs(self.level)) {
             return;
         }
+
+        let user = self.user.take().or_else(|| self.caller.user());
+        let needs_user = services.member().keyspace.auth().is_enabled();
+        let limit = match &user {
+            _ if is_failed_login => Some(RateLimit::Logins),
+            None if is_denial || has_failed && needs_user => Some(RateLimit::Anonymous),
+            // Invalid administrative calls fail before their caller's permissions are checked.
+            Some(_) if !services.logs(AuditLevel::Writes) && has_failed => Some(RateLimit::Denials),
+            _ => None,
+        };
 
         let via = match (&self.http, &self.caller.parent) {
             (Some(_), _) => "http",
             (None, Some(Parent::Gateway)) => "gateway",
             (None, _) => "grpc",
         };
-        let user = self.user.take().or_else(|| self.caller.user());
         let mut fields: Vec<(&str, Option<Value>)> = vec![
             ("user", user.map(|user| truncate(&user).into())),
             ("certificate", self.caller.certificate.as_deref().map(Value::from)),
@@ -180,10 +179,11 @@ impl Line {
             ("http", self.http.take().map(Value::from)),
             ("rpc", self.rpc.map(|rpc| rpc.path().into())),
         ];
-        let ranges_max = if is_denial { DENIED_RANGES_MAX } else { RANGES_MAX };
+        let is_rejected = is_denial || status.code() == Code::InvalidArgument || limit.is_some();
+        let ranges_max = if is_rejected { REJECTED_RANGES_MAX } else { usize::MAX };
         fields.extend(self.subject.fields(self.rpc, ranges_max));
 
-        let has_error = status.code() != Code::Ok && !status.message().is_empty();
+        let has_error = has_failed && !status.message().is_empty();
         let milliseconds = self.started.elapsed().as_micros() as f64 / 1000.0;
         fields.extend([
             ("result", Some(CODE_NAMES[status.code() as usize].into())),
@@ -192,7 +192,7 @@ impl Line {
             ("duration_ms", Some(milliseconds.into())),
         ]);
         let present = fields.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        audit::write(&present.collect::<Vec<_>>());
+        audit::write(&present.collect::<Vec<_>>(), limit);
     }
 }
 
@@ -203,7 +203,7 @@ impl Drop for Line {
 }
 
 /// The audit state of a call in flight. The default logs nothing.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Audit {
     line: Option<Arc<Mutex<Line>>>,
     /// Whether the line is that of the HTTP request that has made this call.
@@ -211,13 +211,12 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Begins the line of an RPC. `encoded` returns the request's message.
+    /// Begins the line of an RPC.
     pub(crate) fn for_rpc(
         services: &Services,
         policy: RpcPolicy,
         caller: impl FnOnce() -> Caller,
-        request: &dyn Any,
-        encoded: &dyn Fn() -> Bytes,
+        request: &dyn AnyMessage,
     ) -> Self {
         let Some(level) = policy.audit.map(|level| subject::level(request).unwrap_or(level)) else {
             return Self::default();
@@ -225,22 +224,21 @@ impl Audit {
         if !services.may_log(level) {
             return Self::default();
         }
-        Self::describe(caller(), policy.rpc, level, request, encoded)
+        Self::describe(caller(), policy.rpc, level, request)
     }
 
     fn describe(
         mut caller: Caller,
         rpc: &'static Rpc,
         level: AuditLevel,
-        request: &dyn Any,
-        encoded: &dyn Fn() -> Bytes,
+        request: &dyn AnyMessage,
     ) -> Self {
         let (shared, is_borrowed) = match &caller.parent {
             Some(Parent::Rpc) => return Self::default(),
             Some(Parent::Http(line)) => (Arc::clone(line), true),
             _ => (Arc::new(Mutex::new(Line::new(caller.clone(), level))), false),
         };
-        let subject = Subject::new(request, encoded);
+        let subject = Subject::new(request);
         let mut line = shared.lock();
         let is_minor = level > line.level || line.subject.has_keys() && !subject.has_keys();
         if line.is_written || is_minor {
@@ -248,7 +246,7 @@ impl Audit {
         }
 
         // Resolve the token now: the call may invalidate it, as disabling authentication does.
-        line.user = match request.downcast_ref::<AuthenticateRequest>() {
+        line.user = match (request as &dyn Any).downcast_ref::<AuthenticateRequest>() {
             Some(login) => Some(truncate(&login.name).into()),
             None => caller.services.logs(level).then(|| caller.user()).flatten(),
         };
@@ -283,11 +281,11 @@ impl Audit {
     /// Ends an RPC with its response, or with `()` if it has none.
     pub(crate) fn end<Resp: Message + 'static>(&self, result: Result<&Resp, &Status>) {
         if self.line.is_some() {
-            self.end_with(result.map(|response| response as &dyn Response));
+            self.end_with(result.map(|response| response as &dyn AnyMessage));
         }
     }
 
-    fn end_with(&self, result: Result<&dyn Response, &Status>) {
+    fn end_with(&self, result: Result<&dyn AnyMessage, &Status>) {
         let Some(mut line) = self.line.as_ref().map(|line| line.lock()) else {
             return;
         };

@@ -166,8 +166,18 @@ pub async fn observe(
     request: LeaderRequest,
 ) -> Result<BoxStream<'static, Result<LeaderResponse, Status>>, Status> {
     let session = Session::new(&call.services, &call.headers, &call.extensions);
+    let prefix = concurrency::waiter_prefix(&request.name);
+    // As in etcd, the client is not told why its stream ends, but the audit log is.
+    let end = metastore_revision_model::prefix_end(&prefix);
+    let permitted = call
+        .keyspace()
+        .authorize(&call.credentials, |state, identity| state.check_range(identity, &prefix, &end));
+    if let Err(error) = permitted.await {
+        call.opening.end::<()>(Err(&error.into()));
+    }
+
     let interrupted = call.interrupted();
-    let leaders = leaders(session, concurrency::waiter_prefix(&request.name));
+    let leaders = leaders(session, prefix);
     Ok(async_stream::stream! {
         tokio::pin!(leaders, interrupted);
         loop {

@@ -143,6 +143,8 @@ fn as_in_grpc_go(status: Status, bytes_max: usize) -> Status {
         ))
     } else if text.contains("invalid gzip header") {
         Status::internal("grpc: failed to decompress the message: gzip: invalid header")
+    } else if text.contains("Error decompressing") {
+        Status::internal("grpc: failed to read decompressed data")
     } else {
         status
     }

@@ -8,12 +8,24 @@ use serde_json::Value;
 use crate::log;
 use crate::metrics::METRICS;
 
-/// How many denials in a row are logged before the rate limit applies.
-const DENIAL_BURST: u32 = 1000;
-/// After the burst, one denial is logged per interval.
-const DENIAL_INTERVAL: Duration = Duration::from_millis(50);
+/// How many bytes of lines a rate limit admits at once.
+const BURST_BYTES: u32 = 512 << 10;
+/// After the burst, each byte takes this long: about 30 lines per second.
+const BYTE_INTERVAL: Duration = Duration::from_micros(100);
 
-static DENIALS: Mutex<DenialLimiter> = Mutex::new(DenialLimiter { full_at: None, dropped: 0 });
+static BUCKETS: [Mutex<Bucket>; 3] = [const { Mutex::new(Bucket::FULL) }; 3];
+
+/// Lines that a client without permissions can cause, and that must not fill the disk. Each kind
+/// has its own limit, so that a flood of one does not hide the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RateLimit {
+    /// Failed calls without a user.
+    Anonymous,
+    /// Failed logins.
+    Logins,
+    /// Denials of users.
+    Denials,
+}
 
 /// `--audit-level`. Each level also logs what those before it do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,36 +54,38 @@ impl AuditLevel {
     }
 }
 
-/// Queues a line, whatever the log level. Never waits for the output.
-pub fn write(fields: &[(&str, Value)]) {
-    if !log::record_audit(log::here!(), fields) {
+/// Queues a line, whatever the log level. Does not wait for the output.
+pub fn write(fields: &[(&str, Value)], limit: Option<RateLimit>) {
+    let line = log::format_audit_line(log::here!(), fields);
+    let admitted = match limit {
+        Some(limit) => BUCKETS[limit as usize].lock().admit(line.len(), Instant::now()),
+        None => Some(0),
+    };
+
+    if let Some(count @ 1..) = admitted {
+        let fields = [("dropped", count.into()), ("error", "too many calls have failed".into())];
+        log::push_bulk(&log::format_audit_line(log::here!(), &fields));
+    }
+    if admitted.is_none() || !log::push_bulk(&line) {
         METRICS.audit_lines_dropped.inc();
     }
 }
 
-/// Whether to log a denial now. Anyone can cause denials, so they must not fill the disk.
-pub fn admit_denial() -> bool {
-    let admitted = DENIALS.lock().admit(Instant::now());
-    match admitted {
-        None => METRICS.audit_lines_dropped.inc(),
-        Some(0) => {}
-        Some(count) => tracing::warn!(count, "dropped audit lines: too many calls were denied"),
-    }
-    admitted.is_some()
-}
-
 /// A token bucket.
-struct DenialLimiter {
+struct Bucket {
     /// When the whole burst is available again.
     full_at: Option<Instant>,
     dropped: u64,
 }
 
-impl DenialLimiter {
-    /// Returns how many denials were dropped since the last one, or `None` to drop this one too.
-    fn admit(&mut self, now: Instant) -> Option<u64> {
-        let full_at = self.full_at.map_or(now, |at| at.max(now)) + DENIAL_INTERVAL;
-        if full_at > now + DENIAL_BURST * DENIAL_INTERVAL {
+impl Bucket {
+    const FULL: Self = Self { full_at: None, dropped: 0 };
+
+    /// Returns how many lines were dropped since the last one, or `None` to drop this one too.
+    fn admit(&mut self, bytes: usize, now: Instant) -> Option<u64> {
+        let cost = BYTE_INTERVAL * u32::try_from(bytes).unwrap_or(u32::MAX);
+        let full_at = self.full_at.map_or(now, |at| at.max(now)) + cost;
+        if full_at > now + BYTE_INTERVAL * BURST_BYTES {
             self.dropped += 1;
             return None;
         }
@@ -86,12 +100,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn denials_beyond_the_burst_are_counted_and_reported_later() {
-        let (mut limiter, now) = (DenialLimiter { full_at: None, dropped: 0 }, Instant::now());
-        let admitted = (0..DENIAL_BURST + 7).filter_map(|_| limiter.admit(now)).count();
-        assert_eq!(admitted, DENIAL_BURST as usize);
+    fn lines_beyond_the_burst_are_counted_and_reported_later() {
+        let (mut bucket, now) = (Bucket::FULL, Instant::now());
+        assert_eq!((0..512 + 7).filter_map(|_| bucket.admit(1024, now)).count(), 512);
 
-        assert_eq!(limiter.admit(now + DENIAL_INTERVAL), Some(7));
-        assert_eq!(limiter.admit(now + DENIAL_INTERVAL), None);
+        let later = now + BYTE_INTERVAL * 1024;
+        assert_eq!(bucket.admit(1024, later), Some(7));
+        assert_eq!(bucket.admit(1024, later), None);
     }
 }

@@ -175,11 +175,15 @@ pub fn record(level: Level, caller: &str, message: &str, fields: &[(&str, Value)
     }
 }
 
-/// Queues an audit line, which is always JSON. Returns false if an output dropped it.
-pub(crate) fn record_audit(caller: &str, fields: &[(&str, Value)]) -> bool {
-    let line = format_line(Format::Json, SystemTime::now(), Level::Info, caller, "audit", fields);
+/// An audit line is always JSON.
+pub(crate) fn format_audit_line(caller: &str, fields: &[(&str, Value)]) -> String {
+    format_line(Format::Json, SystemTime::now(), Level::Info, caller, "audit", fields)
+}
+
+/// Queues a line without waiting. Returns false if an output dropped it.
+pub(crate) fn push_bulk(line: &str) -> bool {
     let outputs = SINK.get().into_iter().flat_map(|sink| &sink.outputs);
-    outputs.filter(|output| !output.push_bulk(line.clone())).count() == 0
+    outputs.filter(|output| !output.push_bulk(line.to_owned())).count() == 0
 }
 
 /// Writes to standard error, ignoring errors such as a closed pipe.

@@ -2,7 +2,8 @@
 
 use std::any::Any;
 
-use bytes::Bytes;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use metastore_grpc::Rpc;
 use metastore_proto::descriptors;
 use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -12,29 +13,30 @@ use metastore_proto::etcdserverpb::{
     AlarmRequest, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse,
     RequestOp, ResponseHeader, TxnRequest, TxnResponse, WatchCreateRequest,
 };
-use metastore_revision_model::key_encoding;
+use metastore_proto::v3electionpb::{ProclaimRequest, ResignRequest};
+use metastore_proto::v3lockpb::UnlockRequest;
 use metastore_store::validate;
 use metastore_telemetry::audit::AuditLevel;
 use prost::Message;
 use prost_reflect::{DynamicMessage, FieldDescriptor};
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 /// Longer keys and texts are cut off, and end in `…`.
 const TEXT_BYTES_MAX: usize = 1024;
-/// How much is kept of a request that has no key ranges. Its names and IDs are short.
-const REQUEST_BYTES_MAX: usize = 16 * 1024;
+/// Longer lists, such as of peer URLs, are cut off.
+const LIST_ITEMS_MAX: usize = 16;
 /// The string and bytes fields of such requests that may be logged.
 const PUBLIC_FIELDS: [&str; 7] =
     ["name", "user", "role", "key", "range_end", "peerURLs", "version"];
 /// Lease and member IDs, which etcdctl prints in hexadecimal.
 const ID_FIELDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
-/// Any response message.
-pub(super) trait Response: Any {
+/// Any request or response.
+pub(crate) trait AnyMessage: Any {
     fn encoded(&self) -> Vec<u8>;
 }
 
-impl<M: Message + 'static> Response for M {
+impl<M: Message + 'static> AnyMessage for M {
     fn encoded(&self) -> Vec<u8> {
         self.encode_to_vec()
     }
@@ -46,7 +48,7 @@ pub(super) enum Subject {
     #[default]
     Nothing,
     Keys(Operation),
-    /// The start of an encoded request.
+    /// An encoded request.
     Request(Vec<u8>),
 }
 
@@ -85,6 +87,12 @@ impl Operation {
             Self::new("delete", &delete.key, &delete.range_end, 0)
         } else if let Some(watch) = request.downcast_ref::<WatchCreateRequest>() {
             Self::new("watch", &watch.key, &watch.range_end, 0)
+        } else if let Some(unlock) = request.downcast_ref::<UnlockRequest>() {
+            Self::new("delete", &unlock.key, b"", 0)
+        } else if let Some(resign) = request.downcast_ref::<ResignRequest>() {
+            Self::new("delete", &resign.leader.as_ref()?.key, b"", 0)
+        } else if let Some(proclaim) = request.downcast_ref::<ProclaimRequest>() {
+            Self::new("put", &proclaim.leader.as_ref()?.key, b"", 0)
         } else {
             Self::from_txn(request.downcast_ref()?)
         })
@@ -148,26 +156,24 @@ impl Operation {
 
 impl KeyRange {
     fn to_json(&self) -> Value {
-        let mut range = json!({ "op": self.op, "key": key_text(&self.key) });
+        let mut fields = Map::from_iter([("op".to_owned(), self.op.into())]);
+        insert_key(&mut fields, "key", &self.key);
         if !self.range_end.is_empty() {
-            range["range_end"] = key_text(&self.range_end).into();
+            insert_key(&mut fields, "range_end", &self.range_end);
         }
-        if self.lease != 0 {
-            range["lease"] = format!("{:x}", self.lease).into();
-        }
-        if let Some(deleted) = self.deleted {
-            range["deleted"] = deleted.into();
-        }
-        range
+        fields.extend(
+            (self.lease != 0).then(|| ("lease".into(), format!("{:x}", self.lease).into())),
+        );
+        fields.extend(self.deleted.map(|deleted| ("deleted".into(), deleted.into())));
+        fields.into()
     }
 }
 
 impl Subject {
-    pub(super) fn new(request: &dyn Any, encoded: &dyn Fn() -> Bytes) -> Self {
-        Operation::from_request(request).map(Self::Keys).unwrap_or_else(|| {
-            let encoded = encoded();
-            Self::Request(encoded[..encoded.len().min(REQUEST_BYTES_MAX)].to_vec())
-        })
+    pub(super) fn new(request: &dyn AnyMessage) -> Self {
+        // Encode it again: a client's own encoding can make two decoders disagree.
+        Operation::from_request(request)
+            .map_or_else(|| Self::Request(request.encoded()), Self::Keys)
     }
 
     pub(super) fn read(key: &[u8], range_end: &[u8]) -> Self {
@@ -178,7 +184,7 @@ impl Subject {
         matches!(self, Self::Keys(_))
     }
 
-    pub(super) fn complete(&mut self, response: &dyn Response) {
+    pub(super) fn complete(&mut self, response: &dyn AnyMessage) {
         if let Self::Keys(operation) = self {
             operation.complete(response);
         }
@@ -196,21 +202,14 @@ impl Subject {
                 let mut ranges = Vec::new();
                 operation.flatten(&mut ranges);
                 let omitted = ranges.len().saturating_sub(ranges_max);
-                if omitted > 0 {
-                    // Padding a transaction must not hide what it has deleted.
-                    ranges.sort_by_key(|range| (range.deleted <= Some(0), range.op != "put"));
-                }
-
                 let keys = ranges.iter().take(ranges_max).map(|range| range.to_json()).collect();
                 vec![("keys", Some(keys)), ("omitted_keys", (omitted > 0).then(|| omitted.into()))]
             }
             Self::Request(encoded) => {
-                let request = rpc.and_then(|rpc| descriptors::method(rpc.path())).map(|method| {
-                    let mut message = DynamicMessage::new(method.input());
-                    // If the request was cut off, the fields before that point are still set.
-                    let _ = message.merge(&encoded[..]);
-                    public_fields(&message)
-                });
+                let method = rpc.and_then(|rpc| descriptors::method(rpc.path()));
+                let message =
+                    method.and_then(|it| DynamicMessage::decode(it.input(), &encoded[..]).ok());
+                let request = message.as_ref().map(public_fields);
                 vec![("request", request.filter(|fields| !fields.is_empty()).map(Value::Object))]
             }
         }
@@ -218,10 +217,16 @@ impl Subject {
 }
 
 fn public_fields(message: &DynamicMessage) -> Map<String, Value> {
-    let fields = message.fields();
+    let mut fields = Map::new();
+    for (field, value) in message.fields() {
+        match value.as_bytes() {
+            Some(key) if PUBLIC_FIELDS.contains(&field.name()) => {
+                insert_key(&mut fields, field.name(), key);
+            }
+            _ => fields.extend(public_value(&field, value).map(|it| (field.name().to_owned(), it))),
+        }
+    }
     fields
-        .filter_map(|(field, value)| Some((field.name().to_owned(), public_value(&field, value)?)))
-        .collect()
 }
 
 fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option<Value> {
@@ -236,8 +241,9 @@ fn public_value(field: &FieldDescriptor, value: &prost_reflect::Value) -> Option
         Field::Bool(flag) => (*flag).into(),
         Field::EnumNumber(number) => field.kind().as_enum()?.get_value(*number)?.name().into(),
         Field::String(text) if is_public => truncate(text).into(),
-        Field::Bytes(key) if is_public => key_text(key).into(),
-        Field::List(items) => items.iter().filter_map(|item| public_value(field, item)).collect(),
+        Field::List(items) => {
+            items.iter().take(LIST_ITEMS_MAX).filter_map(|item| public_value(field, item)).collect()
+        }
         Field::Message(message) => public_fields(message).into(),
         _ => return None,
     })
@@ -251,7 +257,7 @@ pub(super) fn level(request: &dyn Any) -> Option<AuditLevel> {
 }
 
 /// The revision in the header of a response.
-pub(super) fn revision(rpc: &Rpc, response: &dyn Response) -> Option<i64> {
+pub(super) fn revision(rpc: &Rpc, response: &dyn AnyMessage) -> Option<i64> {
     /// The header is the first field of all of etcd's responses.
     #[derive(prost::Message)]
     struct AnyResponse {
@@ -275,10 +281,13 @@ pub(super) fn revision(rpc: &Rpc, response: &dyn Response) -> Option<i64> {
     header.map(|header| header.revision).filter(|revision| *revision > 0)
 }
 
-fn key_text(key: &[u8]) -> String {
-    match key.get(..TEXT_BYTES_MAX).filter(|_| key.len() > TEXT_BYTES_MAX) {
-        Some(start) => key_encoding::encode(start) + "…",
-        None => key_encoding::encode(key),
+/// Sets `name` to the key as text, which sorts as the key does. Other keys also get `NAME_base64`.
+fn insert_key(fields: &mut Map<String, Value>, name: &str, key: &[u8]) {
+    let start = &key[..key.len().min(TEXT_BYTES_MAX)];
+    let ellipsis = if start.len() < key.len() { "…" } else { "" };
+    fields.insert(name.to_owned(), format!("{}{ellipsis}", String::from_utf8_lossy(start)).into());
+    if std::str::from_utf8(start).is_err() {
+        fields.insert(format!("{name}_base64"), STANDARD.encode(start).into());
     }
 }
 

@@ -92,7 +92,7 @@ metrics! {
         log_lines_dropped: IntCounter = counter("metastore_log_lines_dropped_total",
             "Log lines that were dropped because an output, such as a pipe, was blocked.");
         audit_lines_dropped: IntCounter = counter("metastore_audit_lines_dropped_total",
-            "Audit lines that were dropped because an output was blocked, or because too many calls were denied.");
+            "Audit lines that were dropped because an output was blocked, or because too many calls have failed.");
         scrapes_in_flight: IntGauge = gauge("promhttp_metric_handler_requests_in_flight",
             "In-flight requests for /metrics.");
         scrapes: IntCounterVec = counter("promhttp_metric_handler_requests_total",
