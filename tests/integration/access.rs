@@ -183,6 +183,14 @@ async fn by_default_a_foreign_page_can_neither_read_nor_write() {
             assert_eq!(rebound.send(&address).await.status, 421, "{}", request.target);
         }
 
+        // An <object> or a frame sends no Origin.
+        for (name, value) in [("Sec-Fetch-Site", "cross-site"), ("Upgrade-Insecure-Requests", "1")]
+        {
+            assert_eq!(reads[0].clone().header(name, value).send(&address).await.status, 403);
+            let link = HttpRequest::new("GET", "/ui/").header(name, value);
+            assert_eq!(link.send(&address).await.status, 200);
+        }
+
         let own_page = range_request().header("Origin", &format!("http://{address}"));
         let program = range_request().header("Host", "etcd.example.com:2379");
         for request in [own_page, program] {

@@ -188,13 +188,13 @@ impl Routes {
         request: &mut Request<RequestBody>,
     ) -> Option<(String, HttpResponse)> {
         let is_gateway = matches!(route.handler, Handler::Gateway);
-        let is_page = request.headers().contains_key(header::ORIGIN);
+        let may_be_foreign = access::may_be_foreign(request);
         let is_web_ui =
             self.services.options().flags.enable(Flag::Ui) && access::is_same_origin(request);
         let certificate = request.extensions_mut().remove::<PeerCertificate>()?;
         let has_name = certificate.common_name.is_some();
 
-        if !is_gateway && !is_page || is_web_ui && has_name {
+        if !is_gateway && !may_be_foreign || is_web_ui && has_name {
             request.extensions_mut().insert(certificate);
         } else if is_gateway && has_name && self.services.member().keyspace.auth().is_enabled() {
             let response = http_response::error(StatusCode::BAD_REQUEST, CERTIFICATE_IGNORED);

@@ -50,7 +50,9 @@ struct Attempt {
 
 impl Attempt {
     fn is_denied(&self) -> bool {
-        self.response.as_ref().is_some_and(|text| DENIALS.iter().any(|it| text.contains(it)))
+        // The texts of errors also occur in etcd's metrics.
+        let response = self.response.as_ref().filter(|_| self.route.path != "/metrics");
+        response.is_some_and(|text| DENIALS.iter().any(|it| text.contains(it)))
     }
 
     fn reveals_secret(&self) -> bool {
@@ -264,6 +266,35 @@ async fn every_route_follows_its_row_under_any_flags() {
             let mut target = Target::spawn(builder, has_http_port);
             target.protect().await;
             check_ready_member(&target, enabled).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs external tools"]
+async fn whatever_etcd_denies_or_hides_is_denied_and_hidden() {
+    with_test_timeout(async {
+        for flag in ["--enable-grpc-gateway=true", "--enable-grpc-gateway=false"] {
+            let mut walks = Vec::new();
+            for binary in [Binary::Etcd, Binary::MetaStore] {
+                let mut target = Target::spawn(MemberBuilder::new(binary).flag(flag), true);
+                target.protect().await;
+                // etcd's peer port serves gRPC too.
+                target.ports.retain(|(_, listeners)| **listeners != [Listener::Peer]);
+                walks.push(target.walk(&CREDENTIALS, TIMEOUT).await);
+            }
+
+            for ours in &walks[1] {
+                let mut same_client = walks[0].iter().filter(|etcd| {
+                    (etcd.listeners, etcd.credentials) == (ours.listeners, ours.credentials)
+                });
+                let is_hidden = !same_client.clone().any(Attempt::reveals_secret);
+                ours.check(!is_hidden || !ours.reveals_secret(), "etcd hides the secrets here");
+
+                let etcd = same_client.find(|etcd| etcd.description == ours.description).unwrap();
+                ours.check(!etcd.is_denied() || ours.is_denied(), "etcd denies this");
+            }
         }
     })
     .await;

@@ -83,9 +83,9 @@ impl Route {
         }
     }
 
-    /// Whether this is an HTTP route that etcd lacks. To programs, `/` responds as etcd's does.
-    pub fn is_extension(&self) -> bool {
-        matches!(self.flag, Flag::HttpApi | Flag::Ui) && self.path != "/"
+    /// Whether this is an HTTP route that etcd lacks, and that serves more than static files.
+    pub const fn is_extension(&self) -> bool {
+        matches!(self.flag, Flag::HttpApi | Flag::Ui) && !matches!(self.handler, Handler::Ui)
     }
 }
 

@@ -30,6 +30,8 @@ pub enum Rejection {
     Host(String),
     /// Its `Origin` is not allowed.
     Origin(String),
+    /// A foreign page may have made it, without an `Origin`.
+    Navigation,
 }
 
 impl Rejection {
@@ -40,6 +42,9 @@ impl Rejection {
             Self::Origin(origin) => {
                 format!("--cors does not allow the origin of this web page, {origin:?}")
             }
+            Self::Navigation => {
+                "--cors does not allow other pages to open or embed this URL".into()
+            }
         }
     }
 
@@ -49,7 +54,9 @@ impl Rejection {
             Self::Host(host) => {
                 http_response::error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(host))
             }
-            Self::Origin(_) => http_response::error(StatusCode::FORBIDDEN, &self.reason()),
+            Self::Origin(_) | Self::Navigation => {
+                http_response::error(StatusCode::FORBIDDEN, &self.reason())
+            }
         }
     }
 }
@@ -80,8 +87,9 @@ impl AccessRules {
         let is_allowed = if self.hosts.is_empty() {
             // A page cannot remove these headers. Its own GETs have no `Origin`.
             let headers = request.headers();
+            let is_private = is_extension || request.uri().path().starts_with("/debug/");
             let may_be_page = headers.contains_key(header::ORIGIN)
-                || is_extension && headers.contains_key(header::ACCEPT_LANGUAGE);
+                || is_private && headers.contains_key(header::ACCEPT_LANGUAGE);
             !may_be_page || self.is_own_name(&host.to_lowercase())
         } else {
             allows(&self.hosts, &host)
@@ -101,7 +109,12 @@ impl AccessRules {
     /// CORS headers alone would not stop writes and websockets: browsers send some of them without
     /// a preflight, and at most hide the response from the page.
     fn check_origin<B>(&self, request: &Request<B>, is_extension: bool) -> Option<Rejection> {
-        let origin = request.headers().get(header::ORIGIN)?;
+        let Some(origin) = request.headers().get(header::ORIGIN) else {
+            // Whether an embedded URL loads would tell a page whether its key exists.
+            let is_allowed = !is_extension || self.origins.contains(WILDCARD);
+            return (!is_allowed && may_be_foreign(request)).then_some(Rejection::Navigation);
+        };
+
         let is_harmless = match *request.method() {
             Method::OPTIONS => true,
             Method::GET | Method::HEAD => {
@@ -160,9 +173,20 @@ fn allows(list: &HashSet<String>, name: &str) -> bool {
     list.contains(WILDCARD) || list.contains(name)
 }
 
+/// Whether a page of another origin may have made a request.
+pub fn may_be_foreign<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    match headers.get("sec-fetch-site") {
+        Some(site) => site != "same-origin" && site != "none",
+        None if headers.contains_key(header::ORIGIN) => !is_same_origin(request),
+        // Without TLS, a browser says only that it is navigating, and not who made it do that.
+        None => headers.contains_key(header::UPGRADE_INSECURE_REQUESTS),
+    }
+}
+
 /// Whether a request comes from a page that this member has served. A page can forge neither header.
 pub fn is_same_origin<B>(request: &Request<B>) -> bool {
-    // This also holds behind a proxy that rewrites `Host`.
+    // Browsers send this only with TLS or to localhost. It survives a proxy that rewrites `Host`.
     if let Some(site) = request.headers().get("sec-fetch-site") {
         return site == "same-origin";
     }
