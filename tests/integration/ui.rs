@@ -396,9 +396,13 @@ async fn the_overview_needs_neither_a_login_nor_a_quorum() {
     run_browser_test(TEST_TIMEOUT, async {
         let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
         enable_auth(&cluster.members[0]).await;
+        let page = Page::open(&cluster.members[0].endpoint()).await;
+        page.wait_for_text("No problems are visible without a login.").await;
+        assert!(!page.text().await.contains("All is well"));
+
         cluster.members[1].kill();
         cluster.members[2].kill();
-        let page = Page::open(&cluster.members[0].endpoint()).await;
+        page.client.refresh().await.unwrap();
         page.wait_for_text("This member cannot reach a quorum.").await;
         page.wait_for_text("Without a login").await;
         page.assert_accessible().await;
@@ -577,6 +581,32 @@ async fn the_overview_reports_storage_corruption_and_repair() {
         page.wait_for_text("follower, being repaired").await;
         cluster.members[2].restart().await;
         page.wait_for_text("All is well.").await;
+        page.close().await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_member_that_lost_its_store_reports_its_own_repair() {
+    run_browser_test(TEST_TIMEOUT, async {
+        let mut cluster = Cluster::start(Binary::MetaStore, 3).await;
+        cluster.members[0].client().put("key", "a").await.unwrap();
+        cluster.members[2].kill();
+        cluster.members[1].terminate().await;
+        for dir in ["member/raft", "member/store"] {
+            std::fs::remove_dir_all(cluster.members[1].data_dir().join(dir)).unwrap();
+        }
+        cluster.members[1].respawn();
+        let address = cluster.members[1].address();
+        retry("the port is open", PAGE_TIMEOUT, || TcpStream::connect(&address)).await;
+
+        let page = Page::open(&cluster.members[1].endpoint()).await;
+        page.wait_for_text("The storage of this member is being repaired.").await;
+        assert!(!page.text().await.contains("--initial-cluster"));
+        cluster.members[2].restart().await;
+        page.wait_for_text("All is well.").await;
+        assert!(!page.text().await.contains("Log in"));
         page.close().await;
     })
     .await;

@@ -3,7 +3,7 @@
 import { call, stream } from "./api.js";
 import { fromBase64 } from "./bytes.js";
 import { openDialog, command, duration, h, size, steps, table } from "./elements.js";
-import { memberLinks, problems } from "./overview.js";
+import { ANONYMOUS_VERDICT, memberLinks, problems } from "./overview.js";
 import { revisionBefore } from "./recent.js";
 
 // A rough estimate. The real speed depends on the disk and the network.
@@ -33,7 +33,9 @@ export async function show({ main, parameters, signal, reportError, status, isRe
     const [problem] = problems(status);
     const advice = problem
       ? [problem[1], " ", h("a", { href: "#/overview" }, "See what to do")]
-      : "No action is needed.";
+      : status.is_anonymous
+        ? ANONYMOUS_VERDICT
+        : "No action is needed.";
     const next = h("p", actionStatus, " ", !actionStatus.endsWith("…") && advice);
     if (statusLine.textContent !== next.textContent) statusLine.replaceChildren(...next.childNodes);
   }

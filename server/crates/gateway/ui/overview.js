@@ -58,6 +58,15 @@ const RULES = [
         restartStep(local),
       ].filter(Boolean),
     ],
+  // A repair empties the store, so the member does not know its cluster until it has a new copy.
+  ({ has_joined: hasJoined, local: { corruption } }) =>
+    !hasJoined &&
+    corruption && [
+      corruption.state === "corrupt" ? "bad" : "warn",
+      `The storage of this member is ${corruption.state}.`,
+      "It serves no clients until it has copied the data from the other members, which needs a quorum of them.",
+      [[corruption.detail], ["If other members are down, restart them. Do not stop or remove any of them."]],
+    ],
   ({ has_joined: hasJoined }) =>
     !hasJoined && [
       "warn",
@@ -274,18 +283,22 @@ export function problems(status) {
     .slice(0, hasQuorum && status.has_joined && !isUnresponsive ? 3 : 1);
 }
 
+// Without a login, the status says nothing about the other members' storage or about the archive.
+export const ANONYMOUS_VERDICT = "No problems are visible without a login.";
+
 function healthSummary(status, isReadOnly) {
   const { members, mirroring, revisionsBehind } = status;
   const detected = problems(status);
   if (!detected.length && status.keys === 0 && !status.is_anonymous) return [icon("ok"), gettingStarted(isReadOnly)];
   const [level, headline, effect, items] = detected[0] ?? [
     "ok",
-    "All is well.",
+    status.is_anonymous ? ANONYMOUS_VERDICT : "All is well.",
     mirroring
       ? `This cluster is mirroring a source cluster, which is authoritative. Revisions behind: ${number(Math.max(0, revisionsBehind))}.`
       : members.length > 1
-        ? `All ${members.length} members are responding. The cluster tolerates ${count(toleratedFailures(members), "failure")}.`
+        ? `All ${members.length} members are responding.${status.is_anonymous ? "" : ` The cluster tolerates ${count(toleratedFailures(members), "failure")}.`}`
         : "This cluster has a single member. With three, it would tolerate one failure.",
+    status.is_anonymous && [["Log in to check the other members' storage and the archive."]],
   ];
   return [
     icon(level),
