@@ -1397,8 +1397,10 @@ async fn users_log_in_and_see_only_permitted_keys() {
             ("root", "pass", "hidden"),
         ] {
             if name == "root" {
-                // Reloading the page logs the user out.
+                // A login survives a reload.
                 page.client.refresh().await.unwrap();
+                page.wait_for_text("permission denied").await;
+                page.click("Log out guest").await;
             }
             page.submit(&[("name", name), ("password", password)]).await;
             page.wait_for_text(expected_text).await;

@@ -1,7 +1,25 @@
 // Requests to this member, on behalf of the logged-in user.
 
-// Kept only in memory, so it is gone when the tab is closed.
+// The login is in session storage, so it survives a reload and is gone when the tab is closed. The
+// key is the path, because a proxy may serve several clusters from one origin.
+const LOGIN_KEY = location.pathname;
 let token = "";
+// The name of the logged-in user. Empty without a login, even if a certificate names a user.
+export let user = "";
+try {
+  ({ token, user } = JSON.parse(sessionStorage.getItem(LOGIN_KEY)) ?? { token, user });
+} catch {
+  // The browser blocks storage.
+}
+
+function setLogin(login) {
+  ({ token, user } = login);
+  try {
+    sessionStorage.setItem(LOGIN_KEY, JSON.stringify(login));
+  } catch {
+    // The login then lasts until the next reload.
+  }
+}
 
 export class CallError extends Error {
   constructor(status, message, options) {
@@ -74,11 +92,9 @@ export async function* stream(path, message, signal) {
   }
 }
 
-export function logOut() {
-  token = "";
-}
+export const logOut = () => setLogin({ token: "", user: "" });
 
 export async function logIn(name, password) {
   logOut();
-  token = (await call("auth/authenticate", { name, password })).token;
+  setLogin({ token: (await call("auth/authenticate", { name, password })).token, user: name });
 }

@@ -1,6 +1,6 @@
 // The application shell: navigation, the cluster's status at a glance, the login, and keyboard shortcuts.
 
-import { logIn, logOut } from "./api.js";
+import { call, logIn, logOut, user } from "./api.js";
 import { openDialog, h, table } from "./elements.js";
 import { update } from "./recent.js";
 
@@ -28,8 +28,9 @@ const settings = fetch("settings.json").then((response) => response.json());
 let currentView = { controller: new AbortController() };
 let latest = null;
 let timer = 0;
-let user = "";
-let previousUser = "";
+let previousUser = user;
+// Undefined until it is known.
+let isAuthEnabled;
 // Whether the user closed the login dialog. The dialog reopens when the user switches views.
 let isLoginDismissed = false;
 
@@ -43,11 +44,27 @@ function reportError(error) {
   errorBanner.textContent = error?.needsLogin ? "Log in to see this view." : (error?.message ?? "");
 }
 
+function renderSession() {
+  session.hidden = !user && !isAuthEnabled;
+  const text = user ? `Log out ${user}` : "Log in";
+  if (session.textContent !== text) session.textContent = text;
+}
+
+// A client with a certificate is not anonymous, but may still want to log in with a password.
+async function detectAuthentication() {
+  if (!latest.isReady) return;
+  if (latest.is_anonymous) isAuthEnabled = true;
+  if (isAuthEnabled !== undefined || !latest.isAvailable) return;
+  isAuthEnabled = false;
+  const { enabled } = await call("auth/status").catch((error) => ({ enabled: error.status === 403 }));
+  isAuthEnabled ||= Boolean(enabled);
+  renderSession();
+}
+
 async function promptLogin(reason = "") {
-  user = "";
+  isAuthEnabled = true;
   logOut();
-  session.textContent = "Log in";
-  session.hidden = false;
+  renderSession();
   if (document.querySelector(LOGIN_SELECTOR)) return;
   if (latest?.isAvailable === false)
     reason = "Logging in needs a quorum, which this member cannot reach. The Overview works without a login.";
@@ -80,8 +97,8 @@ async function promptLogin(reason = "") {
     for (const dialog of document.querySelectorAll("dialog")) dialog.close();
     document.dispatchEvent(new Event("userchange"));
   }
-  previousUser = user = input.name;
-  session.textContent = `Log out ${user}`;
+  previousUser = user;
+  renderSession();
   reportError();
   reopen();
 }
@@ -192,6 +209,7 @@ function render() {
   const text =
     currentView.name === "overview"
       ? latest.is_anonymous &&
+        isReady &&
         "Without a login, you see only this member's metrics. Log in for names, addresses and events."
       : currentView.name === "keys" &&
         isReady &&
@@ -199,10 +217,8 @@ function render() {
         "This member cannot reach a quorum. Keys and values come from its local copy and may be stale.";
   notice.hidden = !text;
   if (text && notice.textContent !== text) notice.textContent = text;
-  if (latest.is_anonymous && !user) {
-    session.textContent = "Log in";
-    session.hidden = false;
-  }
+  detectAuthentication();
+  renderSession();
   const downCount = members.filter(({ isUp }) => !isUp).length;
   const corruption = members.find(({ corruption }) => corruption)?.corruption;
   const badge = isUnresponsive
@@ -324,7 +340,8 @@ session.addEventListener("click", () => {
     promptLogin();
     return;
   }
-  // Log out by reloading, which discards the token and any unsaved input.
+  logOut();
+  // Discard the data that is shown, and any unsaved input.
   location.reload();
 });
 document

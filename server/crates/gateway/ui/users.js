@@ -60,6 +60,8 @@ export async function show({ main, signal, isReadOnly, user }) {
   const [{ users = [] }, { roles = [] }] = await Promise.all([read("user/list"), read("role/list")]).catch(
     async (error) => {
       if (error.status !== 403) throw error;
+      // The API does not tell a client which user its certificate names.
+      if (!user) throw new Error("Your user does not have the root role. Log in to see your own permissions.");
       isRoot = false;
       return [{ users: [user] }, await read("user/get", { name: user })];
     },
