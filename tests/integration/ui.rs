@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
+mod proxy;
+
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;

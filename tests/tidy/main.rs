@@ -105,6 +105,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("grpc", "proto telemetry network"),
     // The client library, and live migration.
     ("client", "proto network grpc"),
+    ("ui-proxy", "proto client"),
     ("mirror", "proto telemetry store consensus data-directory etcd-files keyspace grpc client"),
     ("gateway", "proto revision-model grpc"),
     (
@@ -123,7 +124,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "proto revision-model store lease auth raft-log consensus options data-directory etcd-files \
          watch tokens replication keyspace member",
     ),
-    ("metastorectl", "proto revision-model network client"),
+    ("metastorectl", "proto revision-model network client ui-proxy"),
     ("history", "proto revision-model network etcd-format object-stores client"),
     // The operator uses the server only through its API.
     ("operator-api", ""),
@@ -131,7 +132,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("operator-resources", "operator-api"),
     (
         "operator",
-        "proto revision-model certificates object-stores operator-api operator-core operator-resources",
+        "proto revision-model certificates object-stores operator-api operator-core operator-resources \
+         network client ui-proxy",
     ),
     ("mutations", ""),
 ];

@@ -15,6 +15,8 @@ use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config, Resource, ResourceExt};
+use metastore_client::{Credentials, DialOptions};
+use metastore_network::tls::{ClientTls, TlsSettings};
 use metastore_operator::{format_error_chain, manager, table};
 use metastore_operator_api::{
     BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, DurationText, JobPhase,
@@ -23,9 +25,13 @@ use metastore_operator_api::{
     TaskStatus, UndoStatus, UndoTask, VerifyConsistencyTask, names,
 };
 use serde::de::DeserializeOwned;
+use tempfile::TempDir;
+use tokio::sync::oneshot;
 
 /// How often a command checks whether its operation is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Timeout for a connection through `kubectl port-forward`, which takes several round trips.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The field manager for this plugin's changes.
 const FIELD_MANAGER: &str = "kubectl-metastore";
 /// The label that the Helm chart puts on the operator's Pods.
@@ -177,10 +183,19 @@ enum Verb {
         #[arg(long)]
         since: Option<String>,
     },
-    /// Open a cluster's web UI in a browser. Press Ctrl-C to disconnect.
+    /// Open a cluster's web UI in a browser, through a local proxy. Press Ctrl-C to disconnect.
     Ui {
         /// The cluster.
         cluster: String,
+        /// Log in as this MetaStoreUser. Default: root.
+        #[arg(long)]
+        user: Option<String>,
+        /// Port of the proxy on 127.0.0.1. 0 picks a free port.
+        #[arg(long, default_value_t = 0)]
+        port: u16,
+        /// Only print the URL.
+        #[arg(long)]
+        no_browser: bool,
     },
     /// Run a shell or command with etcdctl and metastorectl configured for the cluster.
     Shell {
@@ -373,7 +388,10 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
             arguments.extend(show_secrets.then(|| "--show-secrets".to_owned()));
             return plugin.read_history(&keys.cluster, "show", arguments).await;
         }
-        Verb::Ui { cluster } => plugin.ui(&cluster).await?,
+        Verb::Ui { cluster, user, port, no_browser } => {
+            let options = metastore_ui_proxy::Options { port, opens_browser: !no_browser };
+            plugin.ui(&cluster, user.as_deref(), options).await?;
+        }
         Verb::Shell { cluster, user, command } => {
             return plugin.shell(&cluster, user.as_deref(), &command).await;
         }
@@ -859,25 +877,25 @@ impl Plugin {
         Ok(name)
     }
 
-    /// Forwards a local port to the cluster's Service, and runs a command that uses it.
-    async fn shell(
+    /// Reads the cluster's client certificate, and the password of `user` or root.
+    async fn client_secrets(
         &self,
         name: &str,
         user: Option<&str>,
-        command: &[String],
-    ) -> anyhow::Result<ExitCode> {
+    ) -> anyhow::Result<ClientSecrets> {
         let cluster = self.cluster(name).await?;
-        let dir = tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
-        let mut options: Vec<(&str, String)> = Vec::new();
-        let is_encrypted = cluster.spec.tls.client.mode.is_encrypted();
-        if is_encrypted {
+        let mut secrets = ClientSecrets { tls_dir: None, login: None };
+
+        if cluster.spec.tls.client.mode.is_encrypted() {
             let secret: Secret = self.get(&cluster.spec.tls_secrets(name).client).await?;
-            for (key, option) in [("ca.crt", "CACERT"), ("tls.crt", "CERT"), ("tls.key", "KEY")] {
-                let file = dir.path().join(key);
-                std::fs::write(&file, secret_value(&secret, key)?)?;
-                options.push((option, file.display().to_string()));
+            let dir =
+                tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+            for key in TLS_FILES {
+                std::fs::write(dir.path().join(key), secret_value(&secret, key)?)?;
             }
+            secrets.tls_dir = Some(dir);
         }
+
         if cluster.spec.auth.enabled {
             let reference = cluster.spec.auth.root_secret_ref.as_ref();
             let secret = match (user, reference) {
@@ -890,13 +908,29 @@ impl Plugin {
                 Some(user) => self.get::<MetaStoreUser>(user).await?.login_name(),
                 None => "root".to_owned(),
             };
-            let password = secret_value(&secret, "password")?;
-            options.push(("USER", name));
-            options.push(("PASSWORD", String::from_utf8(password)?));
+            secrets.login = Some((name, String::from_utf8(secret_value(&secret, "password")?)?));
+        }
+        Ok(secrets)
+    }
+
+    /// Forwards a local port to the cluster's Service, and runs a command that uses it.
+    async fn shell(
+        &self,
+        name: &str,
+        user: Option<&str>,
+        command: &[String],
+    ) -> anyhow::Result<ExitCode> {
+        let secrets = self.client_secrets(name, user).await?;
+        let mut options: Vec<(&str, String)> = Vec::new();
+        if let Some(files) = secrets.tls_files() {
+            let files = files.map(|file| file.display().to_string());
+            options.extend(["CACERT", "CERT", "KEY"].into_iter().zip(files));
+        }
+        if let Some((user, password)) = secrets.login.clone() {
+            options.extend([("USER", user), ("PASSWORD", password)]);
         }
         let forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
-        let scheme = if is_encrypted { "https" } else { "http" };
-        options.push(("ENDPOINTS", format!("{scheme}://localhost:{}", forward.port)));
+        options.push(("ENDPOINTS", format!("{}://localhost:{}", secrets.scheme(), forward.port)));
         let shell = std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".into());
         let (binary, arguments) = match command.split_first() {
             Some((binary, arguments)) => (binary.as_str(), arguments),
@@ -917,18 +951,63 @@ impl Plugin {
         Ok(exit_code(status))
     }
 
-    async fn ui(&self, name: &str) -> anyhow::Result<()> {
-        let cluster = self.cluster(name).await?;
-        let forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
-        let scheme = if cluster.spec.tls.client.mode.is_encrypted() { "https" } else { "http" };
-        let address = format!("{scheme}://localhost:{}/ui/", forward.port);
-        println!("{address}");
-        let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
-        // Best effort: without a desktop, the printed URL is enough.
-        let mut opener = Command::new(opener);
-        let _ = opener.arg(&address).stdout(Stdio::null()).stderr(Stdio::null()).status();
-        tokio::signal::ctrl_c().await?;
-        Ok(())
+    /// Serves the web UI through the proxy of `metastorectl ui`.
+    async fn ui(
+        &self,
+        name: &str,
+        user: Option<&str>,
+        options: metastore_ui_proxy::Options,
+    ) -> anyhow::Result<()> {
+        let secrets = self.client_secrets(name, user).await?;
+        let dial = secrets.dial_options()?;
+        let mut forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
+        // Not `localhost`: another user may be listening on this port of ::1.
+        let endpoints = [format!("{}://127.0.0.1:{}", secrets.scheme(), forward.port)];
+
+        // Stop with kubectl, because any user can take its port afterwards.
+        tokio::select! {
+            biased;
+            result = metastore_ui_proxy::run(&endpoints, dial, options) => Ok(result?),
+            _ = &mut forward.exited => bail!("kubectl port-forward has exited; run this command again"),
+        }
+    }
+}
+
+/// The keys of a TLS Secret: the CA, the certificate and its private key.
+const TLS_FILES: [&str; 3] = ["ca.crt", "tls.crt", "tls.key"];
+
+/// What a client needs to connect to a cluster.
+struct ClientSecrets {
+    /// A private directory with the [`TLS_FILES`]. `None` without TLS.
+    tls_dir: Option<TempDir>,
+    /// The user's name and password. `None` without authentication.
+    login: Option<(String, String)>,
+}
+
+impl ClientSecrets {
+    fn scheme(&self) -> &'static str {
+        if self.tls_dir.is_some() { "https" } else { "http" }
+    }
+
+    fn tls_files(&self) -> Option<[PathBuf; 3]> {
+        self.tls_dir.as_ref().map(|dir| TLS_FILES.map(|name| dir.path().join(name)))
+    }
+
+    fn dial_options(&self) -> anyhow::Result<DialOptions> {
+        let mut dial = DialOptions { dial_timeout: DIAL_TIMEOUT, ..DialOptions::default() };
+        if let Some([ca, cert, key]) = self.tls_files() {
+            let tls = ClientTls::open(&TlsSettings {
+                trusted_ca_file: Some(ca),
+                cert_file: Some(cert),
+                key_file: Some(key),
+                ..TlsSettings::default()
+            })?;
+            dial.tls = Some(tls.with_server_name(Some("localhost".to_owned())));
+        }
+        if let Some((user, password)) = self.login.clone() {
+            dial.credentials = Some(Credentials::Password { user, password });
+        }
+        Ok(dial)
     }
 }
 
@@ -968,6 +1047,8 @@ fn exit_code(status: std::process::ExitStatus) -> ExitCode {
 struct PortForward {
     child: std::process::Child,
     port: u16,
+    /// Completes when the process exits.
+    exited: oneshot::Receiver<()>,
 }
 
 impl PortForward {
@@ -990,13 +1071,17 @@ impl PortForward {
             rest.split_whitespace().next()?.parse().ok()
         });
         // Keep draining stdout, or kubectl will block on a full pipe.
-        std::thread::spawn(move || lines.for_each(drop));
+        let (on_exit, exited) = oneshot::channel();
+        std::thread::spawn(move || {
+            lines.for_each(drop);
+            drop(on_exit);
+        });
         let Some(port) = port else {
             let _ = child.kill();
             let _ = child.wait();
             bail!("kubectl port-forward did not report a port");
         };
-        Ok(Self { child, port })
+        Ok(Self { child, port, exited })
     }
 }
 

@@ -125,17 +125,25 @@ impl ClientOptions {
         })
     }
 
+    /// Returns the dial options with the TLS files loaded.
+    ///
+    /// # Errors
+    /// A [`Failure`] if the TLS files are invalid.
+    pub fn dial_options(&self) -> Result<DialOptions, Failure> {
+        let tls = self.tls.as_ref().map(ClientTls::open).transpose();
+        let tls = tls.map_err(Failure::bad_args)?;
+        Ok(DialOptions {
+            tls: tls.map(|tls| tls.with_server_name(self.server_name.clone())),
+            ..self.dial.clone()
+        })
+    }
+
     /// Creates the channel without connecting.
     ///
     /// # Errors
     /// A [`Failure`] if the TLS files or all endpoints are invalid.
     pub fn cluster(&self) -> Result<Cluster, Failure> {
-        let tls = self.tls.as_ref().map(ClientTls::open).transpose();
-        let tls = tls.map_err(Failure::bad_args)?;
-        let dial = DialOptions {
-            tls: tls.map(|tls| tls.with_server_name(self.server_name.clone())),
-            ..self.dial.clone()
-        };
+        let dial = self.dial_options()?;
         let open = |endpoints: &[String]| Cluster::new(endpoints, dial.clone());
         // Like etcdctl, skip invalid endpoints.
         let mut endpoints = self.endpoints.clone();

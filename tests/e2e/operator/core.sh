@@ -26,6 +26,22 @@ is_closed_to_strangers() {
 }
 step "the cluster is closed to strangers" is_closed_to_strangers
 
+# The requests are those of the web UI. tests/integration/ui/proxy.rs tests the proxy in a browser.
+serves_web_ui() {
+    local url range='{"key":"Z3JlZXRpbmc="}'
+    kubectl metastore ui example --no-browser >"$work/ui-url" &
+    ui_pid=$!
+    # A step is a subshell, so this trap does not replace that of run.sh.
+    trap 'kill "$ui_pid" 2>/dev/null || true' EXIT
+    eventually "the plugin has printed a URL" grep /ui/ "$work/ui-url"
+    url=$(cat "$work/ui-url")
+
+    curl -fsS --max-time 60 "$url" | grep "<title>MetaStore"
+    curl -fsS --max-time 60 -d "$range" "${url%ui/}v3/kv/range" | grep "$(printf hello | base64)"
+    output_is 403 curl -sS --max-time 60 -o /dev/null -w '%{http_code}' -d "$range" "${url%/*/ui/}/v3/kv/range"
+}
+step "the plugin serves the web UI" serves_web_ui
+
 step_under_load core-clients "scaling from three to five" scale example 5
 step_under_load core-clients "scaling down to three" scale example 3
 

@@ -29,7 +29,10 @@ pub enum Credentials {
 
 impl Credentials {
     /// Builds the login request, or returns `None` if there is no password.
-    pub(crate) async fn login_request(&self) -> Result<Option<AuthenticateRequest>, Status> {
+    ///
+    /// # Errors
+    /// `Unknown` if the password file is unreadable.
+    pub async fn login_request(&self) -> Result<Option<AuthenticateRequest>, Status> {
         let (name, password) = match self {
             Self::Token(_) => return Ok(None),
             Self::Password { user, password } => (user, password.clone()),
@@ -45,8 +48,11 @@ impl Credentials {
     }
 }
 
+/// The errors of a request that lacked a valid token.
+pub const LOGIN_ERRORS: [EtcdError; 3] =
+    [EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthOldRevision];
+
 /// Whether a request was rejected because it lacked a valid token.
 pub fn needs_login(status: &Status) -> bool {
-    let errors = [EtcdError::InvalidAuthToken, EtcdError::UserEmpty, EtcdError::AuthOldRevision];
-    errors.iter().any(|error| error.matches(status))
+    LOGIN_ERRORS.iter().any(|error| error.matches(status))
 }

@@ -46,7 +46,7 @@ use tonic::Status;
 use tonic::body::Body;
 
 pub use body::trailers;
-pub use credentials::{Credentials, needs_login};
+pub use credentials::{Credentials, LOGIN_ERRORS, needs_login};
 pub use endpoint::DialError;
 pub use metastore_proto::retry::is_unsent;
 pub use options::DialOptions;

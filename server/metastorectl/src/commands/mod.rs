@@ -12,6 +12,7 @@ mod make_mirror;
 mod member;
 mod mirror;
 mod txn;
+mod ui;
 mod usage;
 mod watch;
 
@@ -74,6 +75,7 @@ const GROUPS: &[(&str, &[&[Command]])] = &[
             endpoint::COMMANDS,
             maintenance::COMMANDS,
             usage::COMMANDS,
+            ui::COMMANDS,
             mirror::COMMANDS,
         ],
     ),

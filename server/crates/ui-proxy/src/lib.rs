@@ -1,0 +1,196 @@
+//! The loopback proxy of `metastorectl ui` and `kubectl metastore ui`. It holds the client
+//! certificate and the password, so that the browser needs neither.
+//!
+//! ```text
+//! browser ─► access: secret, host, origin, route ─► login: token ─► upstream: TLS ─► member
+//! ```
+//!
+//! docs/decisions/2026-12-29-web-ui-proxy.md explains how it keeps other users and web pages out.
+
+mod access;
+mod browser;
+mod login;
+mod message;
+mod upstream;
+
+use std::convert::Infallible;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metastore_client::{Cluster, DialError, DialOptions};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::signal::unix::{SignalKind, signal};
+
+use access::{Route, Secret};
+use login::Login;
+use message::{Body, Failure};
+use upstream::Upstream;
+
+/// A request body is buffered, so that it can be sent again with a new token. The member's own
+/// limit is normally far lower.
+const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// Backoff after `accept` fails, which it does when the process is out of file descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Why the proxy cannot start.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Error {
+    #[error(transparent)]
+    Dial(#[from] DialError),
+    #[error("cannot load the web UI from {endpoint}: {reason}")]
+    NoUi { endpoint: String, reason: String },
+    #[error("{0}")]
+    Login(String),
+    #[error("cannot listen on 127.0.0.1:{0}: {1}")]
+    Listen(u16, io::Error),
+    #[error("cannot handle signals: {0}")]
+    Signals(io::Error),
+}
+
+/// How the user reaches the proxy.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The port on 127.0.0.1. Zero picks a free one.
+    pub port: u16,
+    /// Whether to open the URL in a browser, if there is a desktop.
+    pub opens_browser: bool,
+}
+
+/// Serves the web UI of the first endpoint that has one, until SIGINT, SIGTERM or SIGHUP. Prints
+/// the URL on stdout.
+///
+/// There is no failover, because the web UI shows the cluster from one member's point of view.
+///
+/// # Errors
+/// An [`Error`] if no endpoint serves the web UI, the password is wrong, or the port is in use.
+pub async fn run(endpoints: &[String], dial: DialOptions, options: Options) -> Result<(), Error> {
+    let handle = |kind| signal(kind).map_err(Error::Signals);
+    let mut interrupt = handle(SignalKind::interrupt())?;
+    let mut terminate = handle(SignalKind::terminate())?;
+    let mut hangup = handle(SignalKind::hangup())?;
+
+    tokio::select! {
+        result = serve(endpoints, dial, options) => result.map(|never| match never {}),
+        _ = interrupt.recv() => Ok(()),
+        _ = terminate.recv() => Ok(()),
+        _ = hangup.recv() => Ok(()),
+    }
+}
+
+async fn serve(
+    endpoints: &[String],
+    dial: DialOptions,
+    options: Options,
+) -> Result<Infallible, Error> {
+    let (endpoint, member) = find_member(endpoints, &dial).await?;
+    let login = Login::new(member.clone(), dial.credentials);
+
+    // A login needs a quorum, but the Overview does not.
+    match login.token(None).await {
+        Ok(_) => {}
+        Err(failure) if failure.is_permanent() => return Err(Error::Login(failure.message)),
+        Err(failure) => eprintln!("Warning: {}. Only the Overview works for now.", failure.message),
+    }
+
+    let listen_error = |error| Error::Listen(options.port, error);
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, options.port));
+    let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+    let address = listener.local_addr().map_err(listen_error)?;
+    let proxy = Arc::new(Proxy { secret: Secret::generate(), member, login });
+
+    let url = proxy.secret.url(address);
+    eprintln!("Serving the web UI of {endpoint}. Keep this URL private. Press Ctrl-C to stop.");
+    println!("{url}");
+    // Best effort: the printed URL is enough.
+    let _redirect_file = options.opens_browser.then(|| browser::open(&url));
+
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => drop(tokio::spawn(Arc::clone(&proxy).serve_connection(stream))),
+            Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
+        }
+    }
+}
+
+/// Returns the first endpoint that serves the web UI, and a client for it.
+async fn find_member<'a>(
+    endpoints: &'a [String],
+    dial: &DialOptions,
+) -> Result<(&'a str, Cluster), Error> {
+    let mut last_error = Error::Dial(DialError::NoEndpoint);
+    for endpoint in endpoints {
+        let member = Cluster::new(std::slice::from_ref(endpoint), dial.clone())?;
+        let upstream = Upstream::new(member.clone());
+        let probe = upstream.send(message::get("/ui/settings.json"));
+
+        let reason = match tokio::time::timeout(dial.dial_timeout, probe).await {
+            Ok(Ok(response)) if response.status() == StatusCode::OK => {
+                return Ok((endpoint, member));
+            }
+            Ok(Ok(response)) if response.status() == StatusCode::NOT_FOUND => {
+                "it is not a MetaStore member, or --enable-ui or --enable-grpc-gateway is off"
+                    .into()
+            }
+            Ok(Ok(response)) => Failure::from_response(response).await.message,
+            Ok(Err(failure)) => failure.message,
+            Err(_) => format!("no response within {:?}", dial.dial_timeout),
+        };
+        last_error = Error::NoUi { endpoint: endpoint.clone(), reason };
+    }
+    Err(last_error)
+}
+
+struct Proxy {
+    secret: Secret,
+    member: Cluster,
+    login: Login,
+}
+
+impl Proxy {
+    /// Serves one connection from the browser, over one connection to the member.
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
+        let upstream = Upstream::new(self.member.clone());
+        let service = service_fn(|request| async {
+            let response = self.handle(&upstream, request).await;
+            let response = response.unwrap_or_else(Failure::into_response);
+            Ok::<_, Infallible>(message::for_browser(response))
+        });
+
+        // These fail only if the browser or the member is gone, which the web UI reports itself.
+        let _ = stream.set_nodelay(true);
+        let _ = http1::Builder::new()
+            .timer(TokioTimer::new())
+            .serve_connection(TokioIo::new(stream), service)
+            .await;
+    }
+
+    async fn handle(
+        &self,
+        upstream: &Upstream,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Failure> {
+        let (head, body) = request.into_parts();
+        let (route, uri) = access::check(&self.secret, &head)?;
+
+        let body = Limited::new(body, REQUEST_BYTES_MAX).collect().await;
+        let body = body.map_err(|error| Failure::new(StatusCode::BAD_REQUEST, error))?;
+        let request: Request<Bytes> = message::for_member(&head, uri, body.to_bytes());
+
+        // A login in the browser takes precedence.
+        if route == Route::Public || request.headers().contains_key(header::AUTHORIZATION) {
+            upstream.send(request).await
+        } else {
+            self.login.send(upstream, route, request).await
+        }
+    }
+}
