@@ -11,7 +11,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Parser, Subcommand};
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config, Resource, ResourceExt};
@@ -26,11 +26,11 @@ use metastore_operator_api::{
 };
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
-use tokio::sync::oneshot;
+use tokio::net::UnixListener;
 
 /// How often a command checks whether its operation is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for a connection through `kubectl port-forward`, which takes several round trips.
+/// Timeout for a connection through the API server, which takes several round trips.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The field manager for this plugin's changes.
 const FIELD_MANAGER: &str = "kubectl-metastore";
@@ -960,16 +960,55 @@ impl Plugin {
     ) -> anyhow::Result<()> {
         let secrets = self.client_secrets(name, user).await?;
         let dial = secrets.dial_options()?;
-        let mut forward = PortForward::start(self.connection.kubectl(), &self.namespace, name)?;
-        // Not `localhost`: another user may be listening on this port of ::1.
-        let endpoints = [format!("{}://127.0.0.1:{}", secrets.scheme(), forward.port)];
+        let pod = self.pod_of_service(name).await?;
 
-        // Stop with kubectl, because any user can take its port afterwards.
+        // Other users could connect to the TCP port of `kubectl port-forward`.
+        let directory =
+            tempfile::Builder::new().permissions(Permissions::from_mode(0o700)).tempdir()?;
+        let socket = directory.path().join("member");
+        let listener = UnixListener::bind(&socket)?;
+        let scheme = if dial.tls.is_some() { "unixs" } else { "unix" };
+        let endpoints = [format!("{scheme}://{}", socket.display())];
+
         tokio::select! {
-            biased;
             result = metastore_ui_proxy::run(&endpoints, dial, options) => Ok(result?),
-            _ = &mut forward.exited => bail!("kubectl port-forward has exited; run this command again"),
+            result = forward_to_pod(listener, self.api(), pod) => result,
         }
+    }
+
+    /// A running Pod of a Service, preferably a ready one. None is ready without a quorum.
+    async fn pod_of_service(&self, name: &str) -> anyhow::Result<String> {
+        let service: Service = self.get(name).await?;
+        let labels = service.spec.and_then(|spec| spec.selector).into_iter().flatten();
+        let labels: Vec<_> = labels.map(|(key, value)| format!("{key}={value}")).collect();
+        let pods = self.api::<Pod>().list(&ListParams::default().labels(&labels.join(","))).await?;
+
+        let running = pods.iter().filter_map(|pod| {
+            let status = pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Running"))?;
+            let mut conditions = status.conditions.iter().flatten();
+            Some((conditions.any(|it| it.type_ == "Ready" && it.status == "True"), pod.name_any()))
+        });
+        running.max().map(|(_, pod)| pod).with_context(|| format!("no Pod of {name} is running"))
+    }
+}
+
+/// Forwards each connection to the client port of a Pod, through the API server.
+async fn forward_to_pod(listener: UnixListener, pods: Api<Pod>, pod: String) -> anyhow::Result<()> {
+    let port = u16::try_from(names::CLIENT_PORT)?;
+    loop {
+        let (mut client, _) = listener.accept().await?;
+        let (pods, pod) = (pods.clone(), pod.clone());
+        tokio::spawn(async move {
+            let mut forwarder = match pods.portforward(&pod, &[port]).await {
+                Ok(forwarder) => forwarder,
+                Err(error) => return eprintln!("Cannot connect to the Pod {pod}: {error}"),
+            };
+            if let Some(mut member) = forwarder.take_stream(port) {
+                // The proxy reports a broken connection.
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut member).await;
+            }
+            forwarder.abort();
+        });
     }
 }
 
@@ -1047,8 +1086,6 @@ fn exit_code(status: std::process::ExitStatus) -> ExitCode {
 struct PortForward {
     child: std::process::Child,
     port: u16,
-    /// Completes when the process exits.
-    exited: oneshot::Receiver<()>,
 }
 
 impl PortForward {
@@ -1071,17 +1108,13 @@ impl PortForward {
             rest.split_whitespace().next()?.parse().ok()
         });
         // Keep draining stdout, or kubectl will block on a full pipe.
-        let (on_exit, exited) = oneshot::channel();
-        std::thread::spawn(move || {
-            lines.for_each(drop);
-            drop(on_exit);
-        });
+        std::thread::spawn(move || lines.for_each(drop));
         let Some(port) = port else {
             let _ = child.kill();
             let _ = child.wait();
             bail!("kubectl port-forward did not report a port");
         };
-        Ok(Self { child, port, exited })
+        Ok(Self { child, port })
     }
 }
 
