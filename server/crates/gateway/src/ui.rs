@@ -84,7 +84,8 @@ fn compress(content: &[u8]) -> Bytes {
 /// The content security policy allows only these files and this origin. Markup in a key or a value is therefore
 /// harmless, even if the UI failed to escape it.
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-                      img-src data:; form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
+                      worker-src 'none'; img-src data:; form-action 'none'; \
+                      base-uri 'none'; frame-ancestors 'none'";
 
 /// The web UI of a member.
 #[derive(Clone, Copy, Debug)]

@@ -46,6 +46,8 @@ impl Login {
 
         let is_current = |attempt: &Attempt| match attempt.clone().now_or_never() {
             None => true,
+            // Authentication may be enabled at any time, and a certificate would then be accepted.
+            Some(Ok(None)) => false,
             Some(Ok(token)) => Some(&token) != rejected,
             // Otherwise each poll would try a wrong password again.
             Some(Err(failure)) => failure.is_permanent(),
