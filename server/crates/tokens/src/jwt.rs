@@ -165,8 +165,13 @@ impl JwtProvider {
     /// Verifies a token and returns its identity, or `None` if it is invalid or expired.
     pub fn verify(&self, token: &str) -> Option<Identity> {
         let token = jsonwebtoken::decode::<Claims>(token, &self.public, &self.validation);
-        let token =
-            token.inspect_err(|error| tracing::warn!(%error, "failed to parse a JWT token"));
+        // The error can quote the token, which anyone can send.
+        let token = token.inspect_err(|error| {
+            tracing::warn!(
+                error = format!("{:.100}", error.to_string()),
+                "failed to parse a JWT token"
+            );
+        });
         let Claims { username, revision } = token.ok()?.claims;
         // etcd truncates the fraction, too.
         Some(Identity { username: username.into(), revision: revision as u64 })
