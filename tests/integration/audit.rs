@@ -292,7 +292,8 @@ async fn the_guide_finds_who_deleted_a_prefix() {
         client("alice").put("/app/config", VALUE).await.unwrap();
         delete(&client("bob"), "/api/", "/api0").await;
         delete(&client("mallory"), "/app/con", "/app/coo").await;
-        wait_for_log(&member, &["mallory"]).await;
+        delete(&client("too late"), "/app/", "/app0").await;
+        wait_for_log(&member, &["too late"]).await;
 
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join("a.log"), member.log()).unwrap();
