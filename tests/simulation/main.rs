@@ -979,6 +979,7 @@ fn run_scenario(seed: u64) -> Result<String, String> {
         0 => transfers_during_snapshots(seed),
         5 if seed % ROCKSDB_ONE_IN == 1 => snapshot_includes_unacknowledged_write(seed),
         5 if seed % ROCKSDB_ONE_IN == 2 => failed_transfer(seed),
+        8 if seed.is_multiple_of(4) => read_on_a_deposed_leader(seed),
         1 => damage::damage_with_faults(seed, Victims::Minority),
         7 => damage::damage_with_faults(seed, Victims::Any),
         4 if seed.is_multiple_of(4) => damage::read_errors_while_a_member_lags(seed),
@@ -1051,6 +1052,31 @@ fn failed_transfer(seed: u64) -> Result<String, String> {
     if result.is_ok() || elapsed >= ELECTION_TIMEOUT_MS {
         return Err(format!("writes stalled for {elapsed} ms after a transfer: {result:?}"));
     }
+    simulation.run()
+}
+
+/// A leader is paused and cut off while the others elect a new one and write. It resumes unaware of
+/// that, and gets a linearizable read.
+fn read_on_a_deposed_leader(seed: u64) -> Result<String, String> {
+    let mut simulation = Simulation::new(seed, IDEAL);
+    let leader = simulation.wait_for_leader()?;
+    for other in [leader % 3 + 1, (leader + 1) % 3 + 1] {
+        simulation.network.partition(leader, other);
+        simulation.network.partition(other, leader);
+    }
+    simulation.members.get_mut(&leader).unwrap().paused_until = u64::MAX;
+    simulation.wait_for_writes(PROGRESS_WRITES)?;
+
+    let read = simulation.spawn_on(leader, |member| {
+        let timeout = Duration::from_millis(ELECTION_TIMEOUT_MS);
+        Box::pin(async move { tokio::time::timeout(timeout, member.keyspace.linearize()).await })
+    });
+    simulation.members.get_mut(&leader).unwrap().paused_until = 0;
+    if matches!(simulation.wait_for(read)?, Ok(Ok(()))) {
+        return Err("a deposed leader served a stale read".to_owned());
+    }
+
+    simulation.network.heal_all();
     simulation.run()
 }
 
