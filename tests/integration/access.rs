@@ -125,7 +125,9 @@ impl MutualTls {
 pub async fn send(address: &str, tls: Option<&Arc<ClientConfig>>, request: &HttpRequest) -> String {
     async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &[u8]) -> Vec<u8> {
         let mut response = Vec::new();
-        if stream.write_all(request).await.is_ok() && stream.read_buf(&mut response).await.is_ok() {
+        // A TLS stream may keep what it could not write at once.
+        let is_sent = stream.write_all(request).await.is_ok() && stream.flush().await.is_ok();
+        if is_sent && stream.read_buf(&mut response).await.is_ok() {
             let rest = stream.read_to_end(&mut response);
             let _ = tokio::time::timeout(Duration::from_secs(1), rest).await;
         }
