@@ -388,9 +388,11 @@ async fn members_export_peer_metrics() {
     for member in &cluster.members {
         let families = eventually("both peers are active", TIMEOUT, || async {
             let families = scrape(member);
+            // A periodic task counts the leader, shortly after the member has begun to follow it.
+            let leaders_seen = sum(&families, "etcd_server_leader_changes_seen_total");
             match sum(&families, "etcd_network_active_peers") {
-                2.0 => Ok(families),
-                active => Err(format!("{active} active peers")),
+                2.0 if leaders_seen > 0.0 => Ok(families),
+                active => Err(format!("{active} active peers, {leaders_seen} leaders seen")),
             }
         })
         .await;
