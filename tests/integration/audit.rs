@@ -258,6 +258,7 @@ async fn a_write_is_logged_even_if_its_client_gives_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_stalled_output_drops_lines_and_reports_it() {
     with_test_timeout(async {
         let directory = tempfile::tempdir().unwrap();

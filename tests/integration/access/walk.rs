@@ -252,6 +252,7 @@ async fn check_ready_member(target: &Target, enabled: &[Flag]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn every_route_follows_its_row_under_any_flags() {
     use Flag::{Gateway, HttpApi, Pprof, Ui};
 

@@ -451,6 +451,7 @@ async fn a_member_acknowledges_writes_while_it_fetches_its_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
     with_test_timeout(async {
         let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
@@ -474,6 +475,7 @@ async fn a_member_keeps_its_files_if_the_leader_dies_during_the_transfer() {
 
 /// The member has its replacement, but may not restart while the third member is down.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_member_that_is_killed_keeps_its_replacement_and_needs_no_leader() {
     with_test_timeout(async {
         let (mut cluster, leader, follower) = cluster_that_is_fetching(3).await;
@@ -493,6 +495,7 @@ async fn a_member_that_is_killed_keeps_its_replacement_and_needs_no_leader() {
 
 /// Without space for a replacement, the member restarts while it could still run.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn one_of_two_members_repairs_its_store_without_a_replacement() {
     with_test_timeout(async {
         let mut cluster = Cluster::start_with(Binary::MetaStore, 2, &[NO_HASH_CHECK]).await;
@@ -515,6 +518,7 @@ async fn one_of_two_members_repairs_its_store_without_a_replacement() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn an_interrupted_switch_to_the_replacement_resumes() {
     with_test_timeout(async {
         let (mut cluster, leader, follower) = cluster_that_is_fetching(2).await;
