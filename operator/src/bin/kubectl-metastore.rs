@@ -994,7 +994,7 @@ impl Plugin {
 
 /// Forwards each connection to the client port of a Pod, through the API server.
 async fn forward_to_pod(listener: UnixListener, pods: Api<Pod>, pod: String) -> anyhow::Result<()> {
-    let port = u16::try_from(names::CLIENT_PORT)?;
+    let port = names::CLIENT_PORT;
     loop {
         let (mut client, _) = listener.accept().await?;
         let (pods, pod) = (pods.clone(), pod.clone());
