@@ -9,8 +9,8 @@ warn_skipped() {
     [ -z "${CI:-}" ]
 }
 
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
 cd "$(dirname "${BASH_SOURCE[0]}")"
-source ./common.sh
 ensure_packages jq=jq
 for script in install install-clients install-nginx install-promtool install-strace; do
     "./$script.sh"
