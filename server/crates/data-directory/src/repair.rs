@@ -212,7 +212,7 @@ impl Storage {
         // RocksDB repeats a background error until it is reopened, so verify in this process too.
         let needs_verification = !corruption.has_failed_after_restart || corruption.is_inconsistent;
         // A switch to a replacement loses nothing, and must not outlast the liveness probe.
-        let replacement = engines.replacement();
+        let replacement = engines.replacement()?;
         let needs_verification = needs_verification && replacement.is_none();
         if kind == CorruptionKind::Store && needs_verification && is_intact(engines)? {
             self.health.record_passed_verification(Some(&corruption));

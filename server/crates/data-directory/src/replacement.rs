@@ -43,8 +43,16 @@ impl EngineDirectory {
     }
 
     /// The state of the complete replacement, if there is one.
-    pub fn replacement(&self) -> Option<AppliedState> {
-        decode_marker(&fs::read(self.root.join(DIRECTORY_NAME).join(COMPLETE_MARKER)).ok()?)
+    ///
+    /// # Errors
+    /// There is a replacement, but its marker is unreadable or damaged. Fetch another.
+    pub fn replacement(&self) -> io::Result<Option<AppliedState>> {
+        if !exists(&self.root)? {
+            return Ok(None);
+        }
+
+        let marker = fs::read(self.root.join(DIRECTORY_NAME).join(COMPLETE_MARKER))?;
+        decode_marker(&marker).map(Some).ok_or_else(|| io::Error::other("its marker is damaged"))
     }
 }
 

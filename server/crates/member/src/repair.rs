@@ -165,10 +165,17 @@ pub async fn repair_before_start<F: Future<Output = Vec<RepairSource>>>(
         return Ok(());
     };
     let restart = restart.or(corruption.has_wrong_values().then_some(Restart::Failed));
-    let Some(restart) = restart.or_else(|| engines.replacement().map(|_| Restart::ForRepair))
-    else {
-        return Ok(());
+    let restart = match engines.replacement() {
+        Ok(replacement) => restart.or(replacement.map(|_| Restart::ForRepair)),
+        // A member that can run fetches another replacement, and so keeps its log.
+        Err(error) => {
+            tracing::warn!(%error, "discarding an unusable replacement for the damaged store");
+            engines.remove_replacement()?;
+            restart
+                .filter(|restart| *restart != Restart::ForRepair || corruption.has_wrong_values())
+        }
     };
+    let Some(restart) = restart else { return Ok(()) };
 
     // Starting is the verification.
     if let State::Suspect(io_errors) = corruption.state {
@@ -297,7 +304,8 @@ impl Member {
         let replication = &self.replication;
         let leader = replication.leader().filter(|id| *id != replication.member_id);
         let leader = leader.ok_or_else(|| io::Error::other("no other member is the leader"))?;
-        let free = self.free_store_bytes().unwrap_or(u64::MAX);
+        let free = self.free_store_bytes();
+        let free = free.ok_or_else(|| io::Error::other("cannot read the disk's free space"))?;
         let bytes_max = free.saturating_sub(HEADROOM_BYTES);
         if bytes_max == 0 {
             return Err(io::ErrorKind::StorageFull.into());
