@@ -48,7 +48,7 @@ pub mod testing {
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
-    pub use crate::manager::{capabilities, check_crds, listen, make_context, missing_field};
+    pub use crate::manager::{capabilities, check_crds, make_context, missing_field};
     pub use crate::member_client::{MemberClient, mirror_phase};
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};

@@ -1,6 +1,5 @@
 //! Startup and shutdown: clients, controllers, leader election, health checks and metrics.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -70,7 +69,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let watch_client = Client::try_from(config.clone())?;
     let context = Arc::new(make_context(settings, client.clone(), names::CLIENT_PORT).await?);
     check_crds(&settings.namespaces, &client).await?;
-    let listener = listen(settings.listen)
+    let listener = metastore_network::sockets::listen(settings.listen)
         .await
         .with_context(|| format!("listening on {}", settings.listen))?;
     tokio::spawn(serve_health(listener, context.telemetry.clone()));
@@ -277,20 +276,6 @@ async fn report_leadership(context: Arc<Context>) {
         context.telemetry.set_leader(context.leadership.is_held());
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-}
-
-/// Binds a listener. `0.0.0.0` is bound dual-stack if the host supports IPv6.
-///
-/// # Errors
-/// Returns the I/O error from `bind`, for example if the address is in use. Treat it as fatal.
-pub async fn listen(address: SocketAddr) -> std::io::Result<tokio::net::TcpListener> {
-    use tokio::net::TcpListener;
-    if address.ip() == IpAddr::V4(Ipv4Addr::UNSPECIFIED)
-        && let Ok(listener) = TcpListener::bind((Ipv6Addr::UNSPECIFIED, address.port())).await
-    {
-        return Ok(listener);
-    }
-    TcpListener::bind(address).await
 }
 
 async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetry>) {

@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator::testing::{
-    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, listen,
-    mirror_phase, missing_field, read_state, state_data, summarize_backups,
+    Telemetry, capabilities, check_crds, client_with_timeout, image_tag, is_superset, mirror_phase,
+    missing_field, read_state, state_data, summarize_backups,
 };
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
@@ -168,19 +168,6 @@ fn image_tag_is_distinguished_from_ports_and_digests() {
     ] {
         assert_eq!(image_tag(image), tag, "{image}");
     }
-}
-
-/// On a host without IPv6, `listen` falls back to the requested address.
-#[tokio::test]
-async fn wildcard_address_listens_on_ipv4_and_ipv6() {
-    let listener = listen("0.0.0.0:0".parse().unwrap()).await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    if std::net::TcpListener::bind("[::1]:0").is_ok() {
-        tokio::net::TcpStream::connect(("::1", port)).await.unwrap();
-    }
-    let loopback = listen("127.0.0.1:0".parse().unwrap()).await.unwrap();
-    assert!(loopback.local_addr().unwrap().is_ipv4());
 }
 
 #[test]

@@ -23,7 +23,6 @@ use metastore_client::DialOptions;
 use metastore_object_stores::{Location, Service};
 use prometheus::{Gauge, Registry, TextEncoder};
 use sha2::{Digest, Sha256};
-use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
@@ -141,7 +140,7 @@ pub async fn run(
         progress: Default::default(),
     });
     if let Some(address) = &flags.listen {
-        let listener = TcpListener::bind(address)
+        let listener = metastore_network::sockets::listen(address)
             .await
             .with_context(|| format!("cannot listen on {address}"))?;
         tokio::spawn(axum::serve(listener, router(archiver.clone())).into_future());

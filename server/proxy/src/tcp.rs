@@ -17,7 +17,7 @@ use metastore_network::sockets::ACCEPT_RETRY_INTERVAL;
 use metastore_proto::{format_duration, parse_duration};
 use metastore_telemetry::log::LogOptions;
 use metastore_telemetry::{init_daemon, log};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpStream, lookup_host};
 
 use crate::command_line;
 use crate::srv_discovery::SrvDiscovery;
@@ -109,7 +109,7 @@ async fn serve(options: Options) -> io::Result<()> {
             )));
         }
     }
-    let listener = TcpListener::bind(&listen_addresses[..]).await?;
+    let listener = metastore_network::sockets::listen(&listen_addresses[..]).await?;
     tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
     init_daemon::notify_ready();
     let gateway = Arc::new(Gateway::new(endpoints, options.retry_delay));

@@ -152,6 +152,18 @@ fn errno_text(error: &io::Error) -> String {
     }
 }
 
+/// Listens on `HOST:PORT`. As on a member's ports, `0.0.0.0` also accepts IPv6 connections.
+///
+/// # Errors
+/// The address cannot be resolved, or none of its IP addresses can be bound.
+pub async fn listen(address: impl tokio::net::ToSocketAddrs) -> io::Result<TcpListener> {
+    let mut socket = Err(io::Error::new(io::ErrorKind::InvalidInput, "the host has no address"));
+    for address in tokio::net::lookup_host(address).await? {
+        socket = socket.or_else(|_| bind_tcp(address, false));
+    }
+    TcpListener::from_std(socket?.into())
+}
+
 fn bind_tcp(requested: SocketAddr, reuse_port: bool) -> io::Result<socket2::Socket> {
     // Go treats 0.0.0.0 as dual-stack, so etcd clients may connect over IPv6.
     if requested.ip() == IpAddr::from([0, 0, 0, 0]) {
@@ -288,5 +300,24 @@ impl DetachedSocket {
             }
             Self::Unix(stream) => Ok(StreamSocket::Unix(UnixStream::from_std(stream)?)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// On a host without IPv6, `listen` falls back to the requested address.
+    #[tokio::test]
+    async fn wildcard_address_listens_on_ipv4_and_ipv6() {
+        let listener = listen("0.0.0.0:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        if std::net::TcpListener::bind("[::1]:0").is_ok() {
+            TcpStream::connect(("::1", port)).await.unwrap();
+        }
+
+        let loopback = listen("127.0.0.1:0").await.unwrap();
+        assert!(loopback.local_addr().unwrap().is_ipv4());
     }
 }
