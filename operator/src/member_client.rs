@@ -229,7 +229,8 @@ impl MemberClient {
 
     /// Queries another member's storage state through this member. `None` if that member does not respond.
     pub(crate) async fn peer_storage_state(&self, member: u64) -> Option<StorageState> {
-        let request = self.request(pb::StatusRequest { member }, PROBE_TIMEOUT);
+        let request =
+            self.request(pb::StatusRequest { member, ..Default::default() }, PROBE_TIMEOUT);
         let status = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await.ok()?;
         // A server that does not support the `member` field returns its own status.
         (status.header?.member_id == member).then(|| storage_state(&status.errors))

@@ -66,13 +66,38 @@ fn subdirectory_bytes(dir: &Path) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_reports_the_quota_usage_only_on_request() {
+    with_test_timeout(async {
+        let cluster = Cluster::start(Binary::MetaStore, 1).await;
+        let client = &cluster.clients()[0];
+        let usage = async |with_quota_usage| {
+            let request = pb::StatusRequest { with_quota_usage, ..Default::default() };
+            client.maintenance.clone().status(request).await.unwrap().into_inner().quota_used_bytes
+        };
+
+        let before = usage(true).await;
+        let put = pb::PutRequest {
+            key: "key".into(),
+            value: vec![0; 10_000].into(),
+            ..Default::default()
+        };
+        client.kv.clone().put(put).await.unwrap();
+
+        let added = usage(true).await - before;
+        assert!((10_000..10_500).contains(&added), "{added}");
+        assert_eq!(usage(false).await, 0);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn status_is_forwarded_to_the_requested_member() {
     with_test_timeout(async {
         let cluster = Cluster::start(Binary::MetaStore, 3).await;
         let clients = cluster.clients();
         let status = |member| {
             let mut maintenance = clients[0].maintenance.clone();
-            async move { maintenance.status(pb::StatusRequest { member }).await }
+            async move { maintenance.status(pb::StatusRequest { member, ..Default::default() }).await }
         };
         for client in &clients {
             let self_id = client.status().await.unwrap().header.unwrap().member_id;

@@ -928,6 +928,9 @@ pub struct StatusRequest {
     /// MetaStore only: the member to query, to which the request is forwarded. 0 means the receiving member.
     #[prost(uint64, tag = "1001")]
     pub member: u64,
+    /// MetaStore only: also return `quota_used_bytes`, which etcd's JSON clients do not expect.
+    #[prost(bool, tag = "1002")]
+    pub with_quota_usage: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StatusResponse {
@@ -969,6 +972,9 @@ pub struct StatusResponse {
     /// MetaStore only: this cluster is mirroring another one, whose alarms, users and quota apply.
     #[prost(bool, tag = "1001")]
     pub is_mirroring: bool,
+    /// MetaStore only, with `with_quota_usage`: the bytes that count towards `dbSizeQuota`.
+    #[prost(int64, tag = "1002")]
+    pub quota_used_bytes: i64,
 }
 /// State of a downgrade.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -44,7 +44,11 @@ pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, 
 }
 
 pub async fn status(call: &Call, request: StatusRequest) -> Result<StatusResponse, Status> {
-    Ok(call.member().member_status(MemberId(request.member)).await?)
+    let mut response = call.member().member_status(MemberId(request.member)).await?;
+    if !request.with_quota_usage {
+        response.quota_used_bytes = 0;
+    }
+    Ok(response)
 }
 
 pub async fn defragment(

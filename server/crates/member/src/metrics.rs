@@ -202,6 +202,7 @@ fn collect_store(member: &Member, families: &mut Families) -> Result<(), EngineE
     families.add("etcd_debugging_mvcc_db_compaction_keys_total", counters.collected_records as f64);
     families.add("etcd_mvcc_db_total_size_in_bytes", size.physical_bytes as f64);
     families.add("etcd_mvcc_db_total_size_in_use_in_bytes", size.used_bytes as f64);
+    families.add("metastore_quota_used_bytes", size.logical_bytes as f64);
     families.add("etcd_debugging_mvcc_keys_total", reader.key_count()? as f64);
     families.add("etcd_debugging_mvcc_current_revision", reader.revision() as f64);
     families.add("etcd_debugging_mvcc_compact_revision", reader.compact_revision() as f64);

@@ -54,6 +54,7 @@ impl Member {
                 .map(|version| version.to_string())
                 .unwrap_or_default(),
             db_size_quota: keyspace.space().quota_bytes().map_or(-1, u64::cast_signed),
+            quota_used_bytes: size.logical_bytes.cast_signed(),
             is_mirroring: keyspace.is_mirroring(),
             downgrade_info: Some(DowngradeInfo {
                 enabled: member_list.downgrade_target.is_some(),

@@ -273,9 +273,11 @@ metrics! {
         _ = gauge("etcd_debugging_mvcc_total_put_size_in_bytes",
             "Bytes of all keys and values that were put since startup.");
         _ = gauge("etcd_mvcc_db_total_size_in_bytes",
-            "Size of the store, in bytes: the engine's files and memtables. Writes are rejected when the logical size of the records reaches etcd_server_quota_backend_bytes.");
+            "Size of the store, in bytes: the engine's files and memtables. The quota applies to metastore_quota_used_bytes instead.");
         _ = gauge("etcd_mvcc_db_total_size_in_use_in_bytes",
             "Bytes in use: the logical size of all records (including a fixed overhead per record) or the live data in the engine's files, whichever is larger. Defragmentation can reclaim the rest of the total size.");
+        _ = gauge("metastore_quota_used_bytes",
+            "Bytes that count towards the quota: all retained records, each with a fixed overhead, and the leases. Writes are rejected when this reaches etcd_server_quota_backend_bytes.");
         _ = counter("etcd_mvcc_delete_total", "Deletions that this member has executed, including those in transactions.");
         hash: Histogram = histogram("etcd_mvcc_hash_duration_seconds", exponential(0.01, 15),
             "Time to compute the hash of the whole store, in seconds.");
