@@ -136,7 +136,6 @@ if [ "$(dpkg --print-architecture)" = amd64 ]; then
         "$helm" package "$chart" --destination "$target/dist" >/dev/null
     done
     {
-        "$helm" template metastore-operator-crds "$work/charts/metastore-operator-crds"
         printf -- '---\napiVersion: v1\nkind: Namespace\nmetadata:\n  name: metastore-system\n'
         "$helm" template metastore-operator "$work/charts/metastore-operator" --namespace metastore-system --skip-tests
     } >"$target/dist/metastore-operator-$version.yaml"

@@ -69,7 +69,6 @@ start_nodes() {
 
 create_example() {
     say "installing the operator"
-    helm install metastore-operator-crds charts/metastore-operator-crds --wait >/dev/null
     helm install metastore-operator charts/metastore-operator --namespace metastore-system \
         --create-namespace --wait --timeout 10m >/dev/null
 

@@ -1,5 +1,8 @@
-# Name of the cluster. Defaults to the release name.
-name: ""
+# Replaces the chart's name, or its alias, in the name of the cluster.
+nameOverride: ""
+# Name of the cluster and of its Service, at most 46 characters. Defaults to `RELEASE-CHART`, or to
+# the release name if that contains the chart's name. A longer default is shortened.
+fullnameOverride: ""
 # Labels and annotations of the MetaStoreCluster.
 labels: {}
 annotations: {}

@@ -1,6 +1,6 @@
 apiVersion: v2
 name: metastore-operator
-description: The Kubernetes operator for MetaStore
+description: The Kubernetes operator for MetaStore, with its CRDs
 type: application
 version: 0.1.0
 appVersion: 0.1.0

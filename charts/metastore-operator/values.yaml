@@ -1,6 +1,14 @@
 global:
   # Overrides image.registry and serverImage.registry.
   imageRegistry: ""
+crds:
+  # Install and upgrade the CRDs. Only one release in a Kubernetes cluster can do so.
+  enabled: true
+  # Keep the CRDs when the release is uninstalled, or `crds.enabled` is turned off. **Deleting the
+  # CRDs deletes every cluster.**
+  keep: true
+  # Additional annotations for the CRDs.
+  annotations: {}
 image:
   # Leave empty if the image from `make images` is already loaded on the nodes.
   registry: ""
@@ -34,7 +42,7 @@ rbac:
   aggregateClusterRoles: true
 serviceAccount:
   create: true
-  # Defaults to the release name.
+  # Defaults to the name of the chart's other objects.
   name: ""
   annotations: {}
 logFormat: json
@@ -57,8 +65,12 @@ podAnnotations: {}
 podLabels: {}
 commonLabels: {}
 commonAnnotations: {}
-# Name of the chart's objects. Defaults to the release name.
+# Replaces the chart's name in the names of its objects.
+nameOverride: ""
+# Name of the chart's objects. Defaults to `RELEASE-CHART`, or to the release name if that contains
+# the chart's name.
 fullnameOverride: ""
+# Additional environment variables of the operator, such as `HTTPS_PROXY`.
 extraEnv: []
 extraArgs: []
 podSecurityContext:

@@ -1,4 +1,5 @@
-//! Tests the Helm charts without Kubernetes: `helm lint`, the effect of each value, and unknown values.
+//! Tests the Helm charts without Kubernetes: `helm lint`, the effect of each value, unknown values,
+//! and their use as dependencies.
 //!
 //! `make test-all` installs helm with `tests/tools/install-kubernetes.sh`. `make e2e SUITE=operator` checks that the
 //! rendered manifests work on a real cluster.
@@ -10,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 const DIGEST: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
@@ -22,43 +23,40 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
     let on = || "true".to_owned();
     let off = || "false".to_owned();
     let json = str::to_owned;
-    let pod_fields = || {
-        vec![
-            ("nodeSelector", json(r#"{"disk": "fast"}"#)),
-            ("tolerations", json(r#"[{"operator": "Exists"}]"#)),
-            ("affinity", json(r#"{"nodeAffinity": {}}"#)),
-            ("priorityClassName", quoted("system-cluster-critical")),
-            ("podAnnotations", json(r#"{"a": "b"}"#)),
-            ("podLabels", json(r#"{"a": "b"}"#)),
-            ("commonLabels", json(r#"{"a": "b"}"#)),
-            ("commonAnnotations", json(r#"{"a": "b"}"#)),
-            ("extraArgs", json(r#"["--extra"]"#)),
-            ("podSecurityContext.runAsUser", json("1000")),
-            ("podSecurityContext.runAsGroup", json("1000")),
-            ("podSecurityContext.runAsNonRoot", off()),
-            ("podSecurityContext.seccompProfile", json(r#"{"type": "Unconfined"}"#)),
-            ("containerSecurityContext.allowPrivilegeEscalation", on()),
-            ("containerSecurityContext.readOnlyRootFilesystem", off()),
-            ("containerSecurityContext.capabilities", json(r#"{"drop": []}"#)),
-            (
-                "extraObjects",
-                json(
-                    r#"[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "extra"}}]"#,
-                ),
-            ),
-            ("global.imageRegistry", quoted("registry.example.com")),
-            ("image.registry", quoted("registry.example.com")),
-            ("image.repository", quoted("other/image")),
-            ("image.tag", quoted("1.2.3")),
-            ("image.digest", quoted(DIGEST)),
-            ("image.pullPolicy", quoted("Always")),
-            ("image.pullSecrets", json(r#"["registry"]"#)),
-            ("logLevel", quoted("debug")),
-            ("resources", json(r#"{"limits": {"memory": "1Gi"}}"#)),
-        ]
-    };
-    let mut operator = pod_fields();
-    operator.extend([
+    let operator = vec![
+        ("nodeSelector", json(r#"{"disk": "fast"}"#)),
+        ("tolerations", json(r#"[{"operator": "Exists"}]"#)),
+        ("affinity", json(r#"{"nodeAffinity": {}}"#)),
+        ("priorityClassName", quoted("system-cluster-critical")),
+        ("podAnnotations", json(r#"{"a": "b"}"#)),
+        ("podLabels", json(r#"{"a": "b"}"#)),
+        ("commonLabels", json(r#"{"a": "b"}"#)),
+        ("commonAnnotations", json(r#"{"a": "b"}"#)),
+        ("extraArgs", json(r#"["--extra"]"#)),
+        ("podSecurityContext.runAsUser", json("1000")),
+        ("podSecurityContext.runAsGroup", json("1000")),
+        ("podSecurityContext.runAsNonRoot", off()),
+        ("podSecurityContext.seccompProfile", json(r#"{"type": "Unconfined"}"#)),
+        ("containerSecurityContext.allowPrivilegeEscalation", on()),
+        ("containerSecurityContext.readOnlyRootFilesystem", off()),
+        ("containerSecurityContext.capabilities", json(r#"{"drop": []}"#)),
+        (
+            "extraObjects",
+            json(r#"[{"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "extra"}}]"#),
+        ),
+        ("global.imageRegistry", quoted("registry.example.com")),
+        ("image.registry", quoted("registry.example.com")),
+        ("image.repository", quoted("other/image")),
+        ("image.tag", quoted("1.2.3")),
+        ("image.digest", quoted(DIGEST)),
+        ("image.pullPolicy", quoted("Always")),
+        ("image.pullSecrets", json(r#"["registry"]"#)),
+        ("logLevel", quoted("debug")),
+        ("resources", json(r#"{"limits": {"memory": "1Gi"}}"#)),
+        ("crds.enabled", off()),
+        ("crds.keep", off()),
+        ("crds.annotations", json(r#"{"a": "b"}"#)),
+        ("nameOverride", quoted("other")),
         ("networkPolicy.enabled", on()),
         ("serverImage.registry", quoted("registry.example.com")),
         ("serverImage.repository", quoted("other/server")),
@@ -91,60 +89,14 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
             "monitoring",
             json(r#"{"prometheusRule": true, "runbookUrl": "https://example.com/metastore"}"#),
         ),
-    ]);
-    let mut standalone = pod_fields();
-    standalone.extend([
-        ("networkPolicy.enabled", off()),
-        ("replicaCount", json("5")),
-        ("clusterDomain", quoted("example.local")),
-        ("initialClusterToken", quoted("token")),
-        ("extraEnvVars", json(r#"[{"name": "A", "value": "b"}]"#)),
-        ("autoCompactionMode", quoted("revision")),
-        ("autoCompactionRetention", quoted("1h")),
-        ("quotaBackendBytes", json("4294967296")),
-        (
-            "auth.client",
-            json(r#"{"secureTransport": true, "enableAuthentication": true, "existingSecret": "client"}"#),
-        ),
-        (
-            "auth.peer",
-            json(r#"{"secureTransport": false}"#),
-        ),
-        ("auth.peer.existingSecret", quoted("peer")),
-        ("auth.peer.acceptPlainText", on()),
-        ("persistence.enabled", off()),
-        ("persistence.storageClass", quoted("fast")),
-        ("persistence.size", quoted("20Gi")),
-        ("persistence.annotations", json(r#"{"a": "b"}"#)),
-        ("persistentVolumeClaimRetentionPolicy.whenDeleted", quoted("Delete")),
-        ("persistentVolumeClaimRetentionPolicy.whenScaled", quoted("Delete")),
-        ("service.type", quoted("NodePort")),
-        ("service.annotations", json(r#"{"a": "b"}"#)),
-        ("pdb.create", off()),
-        ("metrics.podMonitor.enabled", on()),
-        ("metrics.prometheusRule.enabled", on()),
-        (
-            "topologySpreadConstraints",
-            json(r#"[{"maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule"}]"#),
-        ),
-        ("podSecurityContext.fsGroup", json("1000")),
-        ("podSecurityContext.fsGroupChangePolicy", quoted("Always")),
-        ("terminationGracePeriodSeconds", json("30")),
-        ("sidecars", json(r#"[{"name": "other", "image": "other"}]"#)),
-        ("initContainers", json(r#"[{"name": "first", "image": "other"}]"#)),
-        ("extraVolumes", json(r#"[{"name": "more", "emptyDir": {}}]"#)),
-        (
-            "extraVolumeMounts",
-            json(r#"[{"name": "more", "mountPath": "/more"}]"#),
-        ),
-    ]);
+    ];
     vec![
-        ("metastore-operator-crds", vec![("keep", off()), ("annotations", json(r#"{"a": "b"}"#))]),
         ("metastore-operator", operator),
         (
             "metastore-cluster",
             vec![
-                ("name", quoted("other")),
+                ("nameOverride", quoted("other")),
+                ("fullnameOverride", quoted("other")),
                 ("labels", json(r#"{"a": "b"}"#)),
                 ("annotations", json(r#"{"a": "b"}"#)),
                 ("spec.replicas", json("5")),
@@ -162,7 +114,6 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                 ("test.image", quoted("registry.example.com/metastore:1.2.3")),
             ],
         ),
-        ("metastore", standalone),
     ]
 }
 
@@ -201,22 +152,82 @@ impl Helm {
         }
     }
 
+    /// Returns the manifests. Of a CRD it returns only the metadata, to keep snapshots readable.
     fn render(&self, chart: &str, change: Option<&str>) -> Result<String, String> {
         let mut arguments = vec!["template", "try", "--namespace", "there"];
         if let Some(change) = change {
             arguments.extend(["--set-json", change]);
         }
         let text = self.run(&arguments, chart)?;
-        // Certificates and keys are regenerated on every render.
-        let is_tls_data = |line: &&str| {
-            ["ca.crt: ", "tls.crt: ", "tls.key: "]
-                .iter()
-                .any(|key| line.trim_start().starts_with(key))
-        };
+
+        let manifests =
+            text.split("\n---\n").map(|manifest| match manifest.split_once("\nspec:\n") {
+                Some((head, _)) if head.contains("\nkind: CustomResourceDefinition\n") => head,
+                _ => manifest,
+            });
+        let text = manifests.collect::<Vec<_>>().join("\n---\n");
+
         // Versions of helm differ in the blank lines between manifests.
-        let lines = text.lines().filter(|line| !line.is_empty() && !is_tls_data(line));
+        let lines = text.lines().filter(|line| !line.is_empty());
         Ok(lines.map(|line| format!("{line}\n")).collect())
     }
+
+    /// Returns the objects that `release` would install.
+    fn objects(&self, release: &str, chart: &str, values: &Value) -> Vec<Value> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, values.to_string()).unwrap();
+        let arguments = ["template", release, "--values", file.path().to_str().unwrap()];
+        let text = self.run(&arguments, chart).unwrap();
+
+        let manifests = text.split("\n---\n").filter(|text| text.contains("\nkind: "));
+        manifests.map(|text| serde_saphyr::from_str(text).unwrap()).collect()
+    }
+
+    /// Creates an application's chart with optional dependencies, given as chart and alias.
+    fn parent_chart(&self, dependencies: &[(&str, &str)]) -> tempfile::TempDir {
+        let dependencies = dependencies.iter().map(|(chart, alias)| {
+            json!({
+                "name": chart,
+                "version": "*",
+                "repository": format!("file://{}", root().join("charts").join(chart).display()),
+                "alias": alias,
+                "condition": format!("{alias}.enabled"),
+            })
+        });
+        let chart = json!({
+            "apiVersion": "v2",
+            "name": "application",
+            "version": "1.0.0",
+            "dependencies": dependencies.collect::<Vec<_>>(),
+        });
+
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("Chart.yaml"), chart.to_string()).unwrap();
+        fs::create_dir(directory.path().join("templates")).unwrap();
+        let path = directory.path().to_str().unwrap();
+        self.run(&["dependency", "update", "--skip-refresh"], path).unwrap();
+        directory
+    }
+}
+
+/// Returns the sorted names of the objects of one kind.
+fn names_of(kind: &str, objects: &[Value]) -> Vec<String> {
+    let objects = objects.iter().filter(|object| object["kind"] == kind);
+    let mut names: Vec<_> =
+        objects.map(|object| object["metadata"]["name"].as_str().unwrap().to_owned()).collect();
+    names.sort();
+    names
+}
+
+/// Returns the contents of each CRD manifest in `directory`, by file name.
+fn crd_files(directory: &str) -> BTreeMap<PathBuf, String> {
+    let paths = fs::read_dir(root().join(directory)).unwrap().map(|entry| entry.unwrap().path());
+    let paths = paths.filter(|path| path.extension().is_some_and(|ext| ext == "yaml"));
+    let read = |path: PathBuf| {
+        assert!(!path.is_symlink(), "{} is a symlink", path.display());
+        (PathBuf::from(path.file_name().unwrap()), fs::read_to_string(&path).unwrap())
+    };
+    paths.map(read).collect()
 }
 
 fn root() -> PathBuf {
@@ -302,10 +313,7 @@ fn every_chart_value_changes_the_rendered_output() {
         };
         let missing: Vec<_> = value_paths.iter().filter(|path| !is_covered(path)).collect();
         assert!(missing.is_empty(), "{chart}: untested values {missing:?}");
-        // The CRD chart needs no snapshot of its default output, because the CRDs are checked in under `crds/`.
-        if chart != "metastore-operator-crds" {
-            insta::assert_snapshot!(format!("{chart}"), before);
-        }
+        insta::assert_snapshot!(format!("{chart}"), before);
         insta::assert_snapshot!(format!("{chart}, changed"), report);
     }
 }
@@ -350,23 +358,93 @@ fn settings_that_affect_the_plan_are_not_passed_as_arguments() {
     assert_eq!(names, ["listen", "log-format", "namespaces"]);
 }
 
-/// The charts' `files/` directories hold copies of the CRDs, the dashboard and the alert rules. Symlinks would not
-/// work, because Flux drops them from a chart.
+/// Symlinks would not work, because Flux drops them from a chart.
 #[test]
-fn chart_files_are_up_to_date_copies() {
-    let definitions = fs::read_dir(root().join("crds")).unwrap().map(|entry| entry.unwrap().path());
-    let definitions = definitions.filter(|path| path.extension().is_some_and(|ext| ext == "yaml"));
-    let monitoring = ["dashboard.json", "rules.yaml", "operator-rules.yaml"]
-        .map(|name| (root().join("docs/monitoring").join(name), "metastore-operator"));
-    for (source, chart) in
-        definitions.map(|path| (path, "metastore-operator-crds")).chain(monitoring)
-    {
-        let copy =
-            root().join("charts").join(chart).join("files").join(source.file_name().unwrap());
-        assert!(!copy.is_symlink(), "{} is a symlink", copy.display());
-        let is_fresh = fs::read(&copy).ok() == Some(fs::read(&source).unwrap());
-        assert!(is_fresh, "{} is stale: run `make fix`", copy.display());
+fn the_chart_has_up_to_date_copies_of_the_crds() {
+    let is_fresh = crd_files("charts/metastore-operator/files/crds") == crd_files("crds");
+    assert!(is_fresh, "charts/metastore-operator/files/crds differs from crds: run `make fix`");
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn crds_are_installed_and_kept_unless_turned_off() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let policies = |values: Value| -> Vec<Value> {
+        let objects = helm.objects("try", "metastore-operator", &json!({"crds": values}));
+        let crds = objects.iter().filter(|object| object["kind"] == "CustomResourceDefinition");
+        crds.map(|crd| crd["metadata"]["annotations"]["helm.sh/resource-policy"].clone()).collect()
+    };
+
+    let count = crd_files("crds").len();
+    assert_eq!(policies(json!({})), vec![json!("keep"); count]);
+    assert_eq!(policies(json!({"keep": false})), vec![Value::Null; count]);
+    assert!(policies(json!({"enabled": false})).is_empty());
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn the_cluster_chart_works_as_an_optional_dependency() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let parent =
+        helm.parent_chart(&[("metastore-cluster", "etcd"), ("metastore-cluster", "lockStore")]);
+    let client = r#"{{- with .Subcharts.etcd }}
+kind: ConfigMap
+apiVersion: v1
+metadata: {name: {{ include "metastore-cluster.fullname" . }}}
+{{- end }}"#;
+    fs::write(parent.path().join("templates/client.yaml"), client).unwrap();
+    let render = |release, values| helm.objects(release, parent.path().to_str().unwrap(), &values);
+
+    let on = json!({"enabled": true});
+    let objects = render("shop", json!({"global": {"team": "a"}, "etcd": on, "lockStore": on}));
+    assert_eq!(names_of("MetaStoreCluster", &objects), ["shop-etcd", "shop-lockstore"]);
+    assert_eq!(names_of("ConfigMap", &objects), ["shop-etcd"]);
+
+    let off = json!({"enabled": false});
+    assert!(render("shop", json!({"etcd": off, "lockStore": off})).is_empty());
+
+    let values = json!({"etcd": {"fullnameOverride": "a"}, "lockStore": {"nameOverride": "b"}});
+    assert_eq!(names_of("MetaStoreCluster", &render("shop", values)), ["a", "shop-b"]);
+
+    // With the longest release name that Helm accepts, the names still fit the CRDs, and differ.
+    let schedule = json!({"schedule": "0 3 * * *", "store": {"pvc": {"claimName": "backups"}}});
+    let values = json!({"backups": {"one": schedule, "two": schedule}});
+    let release = "r".repeat(53);
+    let objects = render(&release, json!({"etcd": values, "lockStore": values}));
+    for (kind, count, limit) in [("MetaStoreCluster", 2, 46), ("MetaStoreBackupSchedule", 4, 41)] {
+        let mut names = names_of(kind, &objects);
+        names.dedup();
+        assert_eq!(names.len(), count, "{names:?}");
+        assert!(names.iter().all(|name| name.len() <= limit), "{names:?}");
     }
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn the_operator_chart_works_as_an_optional_dependency() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let parent = helm.parent_chart(&[("metastore-operator", "operator")]);
+    // Named templates are global, and those of a parent win.
+    let helper = r#"{{ define "operator.fullname" }}wrong{{ end }}"#;
+    fs::write(parent.path().join("templates/_helpers.tpl"), helper).unwrap();
+    let render = |values| helm.objects("platform", parent.path().to_str().unwrap(), &values);
+
+    let global = json!({"imageRegistry": "example.com", "team": "a"});
+    let objects = render(json!({"global": global, "operator": {"enabled": true}}));
+    assert_eq!(names_of("Deployment", &objects), ["platform-operator"]);
+    assert_eq!(names_of("ServiceAccount", &objects), ["platform-operator"]);
+    assert_eq!(names_of("CustomResourceDefinition", &objects).len(), crd_files("crds").len());
+    let deployment = objects.iter().find(|object| object["kind"] == "Deployment").unwrap();
+    let image = deployment["spec"]["template"]["spec"]["containers"][0]["image"].as_str().unwrap();
+    assert!(image.starts_with("example.com/metastore-operator:"), "{image}");
+
+    assert!(render(json!({"operator": {"enabled": false}})).is_empty());
 }
 
 #[test]
@@ -375,15 +453,16 @@ fn charts_fail_to_render_without_their_files() {
     let Some(helm) = Helm::find() else {
         return;
     };
-    for (chart, change, expected) in [
-        ("metastore-operator-crds", None, "has no CRDs"),
-        ("metastore-operator", Some("monitoring.prometheusRule=true"), "rules.yaml is missing"),
-        ("metastore-operator", Some("monitoring.dashboard=true"), "dashboard.json is missing"),
+    for (file, change, expected) in [
+        ("crds", None, "has no CRDs"),
+        ("rules.yaml", Some("monitoring.prometheusRule=true"), "rules.yaml is missing"),
+        ("dashboard.json", Some("monitoring.dashboard=true"), "dashboard.json is missing"),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (source, copy) = (root().join("charts").join(chart), directory.path().join(chart));
+        let (source, copy) =
+            (root().join("charts/metastore-operator"), directory.path().join("chart"));
         assert!(Command::new("cp").arg("-r").arg(source).arg(&copy).status().unwrap().success());
-        fs::remove_dir_all(copy.join("files")).unwrap();
+        fs::rename(copy.join("files").join(file), directory.path().join(file)).unwrap();
         let error = helm.render(copy.to_str().unwrap(), change).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
@@ -420,26 +499,4 @@ fn alerts_link_to_existing_runbooks() {
             || member_rules.contains(&format!("- alert: {alert}\n"));
         assert!(has_runbook, "{alert} has no runbook");
     }
-}
-
-#[test]
-#[ignore = "needs external tools"]
-fn standalone_chart_alerts_fire() {
-    let Some(helm) = Helm::find() else {
-        return;
-    };
-    let objects = helm.render("metastore", Some("metrics.prometheusRule.enabled=true")).unwrap();
-    let rule = objects.split("\n---\n").find(|text| text.contains("kind: PrometheusRule")).unwrap();
-    let rule: Value = serde_saphyr::from_str(rule).unwrap();
-    let directory = tempfile::tempdir().unwrap();
-    fs::write(directory.path().join("rules.json"), rule["spec"].to_string()).unwrap();
-    let test = directory.path().join("test.yaml");
-    fs::write(&test, include_str!("chart-rules.test.yaml")).unwrap();
-    let mut promtool = Command::new(metastore_tests::binaries::promtool());
-    let output = promtool.args(["test", "rules"]).arg(test).output().unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
-    );
 }

@@ -6,32 +6,63 @@ use std::fs;
 use super::{check_page, root};
 
 /// For each chart: its name, the command that installs it from a clone, and usage notes.
-const CHARTS: [(&str, &str, &str); 4] = [
-    (
-        "metastore-operator-crds",
-        "helm install metastore-operator-crds charts/metastore-operator-crds",
-        "Install and upgrade this chart before the operator. The definitions stay when the \
-         chart is uninstalled: deleting them would delete every cluster.",
-    ),
+const CHARTS: [(&str, &str, &str); 2] = [
     (
         "metastore-operator",
         "helm install metastore-operator charts/metastore-operator --namespace metastore-system --create-namespace",
-        "Install `metastore-operator-crds` first. The images come from `make images`, or from your own registry. \
-         Then continue with the [operator guide](../../docs/operator-guide.md).",
+        OPERATOR_NOTES,
     ),
     (
         "metastore-cluster",
-        "helm install example charts/metastore-cluster --set spec.replicas=3",
-        "Requires the operator. Uninstalling the chart deletes the cluster, and keeps its volumes, unless \
-         `spec.deletion.policy` is `Delete`.",
-    ),
-    (
-        "metastore",
-        "helm install example charts/metastore",
-        "For clusters of a fixed size. It does not replace a member that has lost its volume. For that, and for backups, use \
-         `metastore-operator`.",
+        "helm install example charts/metastore-cluster --set fullnameOverride=example",
+        CLUSTER_NOTES,
     ),
 ];
+
+const OPERATOR_NOTES: &str = "\
+The images come from `make images`, or from your own registry. The
+[operator guide](../../docs/operator-guide.md) explains how to upgrade and uninstall the operator,
+and how to run several of them.
+
+## Behind an HTTP proxy
+
+Set the usual variables in `extraEnv`. The operator passes them on to the Pods that access buckets.
+`NO_PROXY` must cover the API server and the names of Services:
+
+```yaml
+extraEnv:
+  - {name: HTTP_PROXY, value: 'http://proxy.example.com:3128'}
+  - {name: HTTPS_PROXY, value: 'http://proxy.example.com:3128'}
+  - {name: NO_PROXY, value: '$(KUBERNETES_SERVICE_HOST),.svc,.cluster.local'}
+```";
+
+const CLUSTER_NOTES: &str = "\
+Requires the operator. Uninstalling the chart deletes the cluster, and keeps its volumes, unless
+`spec.deletion.policy` is `Delete`. Changing the cluster's name does the same, and creates an empty
+cluster.
+
+## As a dependency
+
+An application's chart can bring its own cluster. In its `Chart.yaml`:
+
+```yaml
+dependencies:
+  - name: metastore-cluster
+    version: 0.1.0
+    repository: file://../metastore-cluster
+    alias: etcd
+    condition: etcd.enabled
+```
+
+The values below then go under `etcd`, and the release `shop` gets the cluster `shop-etcd`. The
+application's templates find it at:
+
+```
+{{ include \"metastore-cluster.fullname\" .Subcharts.etcd }}:2379
+```
+
+The operator's chart can be a dependency too, but not of the same release: Helm cannot create a
+cluster before its CRD exists.";
 
 #[test]
 fn generated_chart_pages_are_up_to_date() {
@@ -44,7 +75,7 @@ fn generated_chart_pages_are_up_to_date() {
         let description = chart_yaml.lines().find_map(|l| l.strip_prefix("description: "));
         let mut page = format!(
             "<!-- Generated from Chart.yaml and values.yaml by `make fix`; a test fails when it is stale. -->\n\n\
-             # {chart}\n\n{}.\n\n```sh\n{install}\n```\n\n{notes}\n\n\
+             # {chart}\n\n{}.\n\n```sh\n{install}\n```\n\n{notes}\n\n## Values\n\n\
              | Value | Default | Description |\n|---|---|---|\n",
             description.expect("a description")
         );

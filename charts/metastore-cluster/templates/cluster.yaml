@@ -1,13 +1,11 @@
-{{- $name := default .Release.Name .Values.name }}
+{{- $name := include "metastore-cluster.fullname" . }}
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels:
-    app.kubernetes.io/managed-by: {{ .Release.Service }}
-    app.kubernetes.io/instance: {{ .Release.Name }}
-    helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+    {{- include "metastore-cluster.labels" . | nindent 4 }}
     {{- with .Values.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -20,11 +18,9 @@ spec: {{- toYaml .Values.spec | nindent 2 }}
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
 metadata:
-  name: {{ $name }}-{{ $schedule }}
+  name: {{ include "metastore-cluster.shorten" (dict "name" (printf "%s-%s" $name $schedule) "limit" 41) }}
   namespace: {{ $.Release.Namespace }}
-  labels:
-    app.kubernetes.io/managed-by: {{ $.Release.Service }}
-    app.kubernetes.io/instance: {{ $.Release.Name }}
+  labels: {{- include "metastore-cluster.labels" $ | nindent 4 }}
 spec:
   clusterRef:
     name: {{ $name }}

@@ -1,39 +1,42 @@
-{{- define "operator.name" -}}
-{{- default .Release.Name .Values.fullnameOverride | trunc 50 | trimSuffix "-" -}}
+{{/* Leaves room for the suffixes of object names. */}}
+{{- define "metastore-operator.fullname" -}}
+{{- $name := default .Chart.Name .Values.nameOverride | lower | replace "_" "-" -}}
+{{- $fullname := ternary .Release.Name (printf "%s-%s" .Release.Name $name) (contains $name .Release.Name) -}}
+{{- default $fullname .Values.fullnameOverride | trunc 50 | trimSuffix "-" -}}
 {{- end }}
 
-{{- define "operator.serviceAccount" -}}
-{{- default (include "operator.name" .) .Values.serviceAccount.name -}}
+{{- define "metastore-operator.serviceAccount" -}}
+{{- default (include "metastore-operator.fullname" .) .Values.serviceAccount.name -}}
 {{- end }}
 
-{{- define "operator.selector" -}}
+{{- define "metastore-operator.selector" -}}
 app.kubernetes.io/name: metastore-operator
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{- define "operator.labels" -}}
-{{ include "operator.selector" . }}
+{{- define "metastore-operator.labels" -}}
+{{ include "metastore-operator.selector" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/part-of: metastore
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- with .Values.commonLabels }}
 {{ toYaml . }}
 {{- end }}
 {{- end }}
 
 {{/* OpenShift rejects Pods that set their own user IDs. */}}
-{{- define "operator.podSecurity" -}}
+{{- define "metastore-operator.podSecurity" -}}
 {{- toYaml (ternary (omit .Values.podSecurityContext "runAsUser" "runAsGroup" "fsGroup") .Values.podSecurityContext .Values.openshift) -}}
 {{- end }}
 
 {{/* A runbook's URL if one is configured, otherwise its file path. */}}
-{{- define "operator.runbook" -}}
+{{- define "metastore-operator.runbook" -}}
 {{- $url := .Values.monitoring.runbookUrl | trimSuffix "/" -}}
 {{- ternary "runbook: docs/" (printf "runbook_url: %s/docs/" $url) (empty $url) -}}
 {{- end }}
 
-{{- define "operator.image" -}}
+{{- define "metastore-operator.image" -}}
 {{- $registry := default .Values.image.registry .Values.global.imageRegistry -}}
 {{- $repository := ternary .Values.image.repository (printf "%s/%s" $registry .Values.image.repository) (empty $registry) -}}
 {{- if .Values.image.digest -}}
@@ -43,13 +46,13 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end }}
 
-{{- define "operator.serverRepository" -}}
+{{- define "metastore-operator.serverRepository" -}}
 {{- $registry := coalesce .Values.global.imageRegistry .Values.serverImage.registry .Values.image.registry -}}
 {{- ternary .Values.serverImage.repository (printf "%s/%s" $registry .Values.serverImage.repository) (empty $registry) -}}
 {{- end }}
 
 {{/* The operator's permissions in watched namespaces. It never deletes Pods or execs into them. */}}
-{{- define "operator.rules" -}}
+{{- define "metastore-operator.rules" -}}
 - apiGroups: [metastore.io]
   resources: [metastoreclusters]
   verbs: [get, list, watch, patch]
@@ -57,7 +60,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
   resources: [metastorebackups]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [metastore.io]
-  resources: [metastorebackupschedules, metastoreusers]
+  resources: [metastorebackupschedules, metastorebackupstores, metastoreusers]
   verbs: [get, list, watch]
 - apiGroups: [metastore.io]
   resources: [metastoretasks]

@@ -1,9 +1,9 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "operator.name" . }}
+  name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
   {{- with .Values.commonAnnotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -13,11 +13,11 @@ spec:
   strategy: {{- toYaml . | nindent 4 }}
   {{- end }}
   selector:
-    matchLabels: {{- include "operator.selector" . | nindent 6 }}
+    matchLabels: {{- include "metastore-operator.selector" . | nindent 6 }}
   template:
     metadata:
       labels:
-        {{- include "operator.labels" . | nindent 8 }}
+        {{- include "metastore-operator.labels" . | nindent 8 }}
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -25,8 +25,8 @@ spec:
       annotations: {{- toYaml . | nindent 8 }}
       {{- end }}
     spec:
-      serviceAccountName: {{ include "operator.serviceAccount" . }}
-      securityContext: {{- include "operator.podSecurity" . | nindent 8 }}
+      serviceAccountName: {{ include "metastore-operator.serviceAccount" . }}
+      securityContext: {{- include "metastore-operator.podSecurity" . | nindent 8 }}
       {{- with .Values.image.pullSecrets }}
       imagePullSecrets:
         {{- range . }}
@@ -38,7 +38,7 @@ spec:
       {{- end }}
       containers:
         - name: operator
-          image: {{ include "operator.image" . | quote }}
+          image: {{ include "metastore-operator.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           command: [metastore-operator]
           args:
@@ -53,11 +53,11 @@ spec:
           env:
             # Environment variables instead of arguments, because `kubectl metastore plan` also runs in this container.
             - name: METASTORE_OPERATOR_SERVER_REPOSITORY
-              value: {{ include "operator.serverRepository" . | quote }}
+              value: {{ include "metastore-operator.serverRepository" . | quote }}
             - name: METASTORE_OPERATOR_SERVER_VERSION
               value: {{ default .Chart.AppVersion .Values.serverImage.version | quote }}
             - name: METASTORE_OPERATOR_IMAGE
-              value: {{ include "operator.image" . | quote }}
+              value: {{ include "metastore-operator.image" . | quote }}
             - name: METASTORE_OPERATOR_MAX_CONCURRENT_ROLLOUTS
               value: {{ .Values.maxConcurrentRollouts | quote }}
             - name: METASTORE_OPERATOR_OPENSHIFT

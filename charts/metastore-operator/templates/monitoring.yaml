@@ -2,16 +2,16 @@
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: {{ include "operator.name" . }}
+  name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "operator.labels" . | nindent 4 }}
+    {{- include "metastore-operator.labels" . | nindent 4 }}
     {{- with .Values.monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
 spec:
   selector:
-    matchLabels: {{- include "operator.selector" . | nindent 6 }}
+    matchLabels: {{- include "metastore-operator.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: http
       path: /metrics
@@ -26,10 +26,10 @@ spec:
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
-  name: {{ include "operator.name" . }}
+  name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "operator.labels" . | nindent 4 }}
+    {{- include "metastore-operator.labels" . | nindent 4 }}
     {{- with .Values.monitoring.labels }}
     {{- toYaml . | nindent 4 }}
     {{- end }}
@@ -40,7 +40,7 @@ spec:
     {{- $groups := regexReplaceAll "(?s)^.*?\ngroups:\n" (required (printf "%s is missing" .) ($.Files.Get .)) "" }}
     {{- /* Another installation must not hide the absence of this one. */}}
     {{- $groups = replace "absent(metastore_operator_leader" $leader $groups }}
-    {{- $groups | replace "runbook: docs/" (include "operator.runbook" $) | trimSuffix "\n" | nindent 2 }}
+    {{- $groups | replace "runbook: docs/" (include "metastore-operator.runbook" $) | trimSuffix "\n" | nindent 2 }}
     {{- end }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
@@ -48,10 +48,10 @@ spec:
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "operator.name" . }}-dashboard
+  name: {{ include "metastore-operator.fullname" . }}-dashboard
   namespace: {{ .Release.Namespace }}
   labels:
-    {{- include "operator.labels" . | nindent 4 }}
+    {{- include "metastore-operator.labels" . | nindent 4 }}
     grafana_dashboard: "1"
 data:
   metastore.json: |
@@ -62,12 +62,12 @@ data:
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "operator.name" . }}
+  name: {{ include "metastore-operator.fullname" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "operator.selector" . | nindent 6 }}
+    matchLabels: {{- include "metastore-operator.selector" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports:

@@ -2,9 +2,9 @@
 apiVersion: v1
 kind: ServiceAccount
 metadata:
-  name: {{ include "operator.serviceAccount" . }}
+  name: {{ include "metastore-operator.serviceAccount" . }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
   {{- with .Values.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -14,9 +14,9 @@ metadata:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "operator.name" . }}-lease
+  name: {{ include "metastore-operator.fullname" . }}-lease
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
@@ -29,16 +29,16 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "operator.name" . }}-lease
+  name: {{ include "metastore-operator.fullname" . }}-lease
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "operator.name" . }}-lease
+  name: {{ include "metastore-operator.fullname" . }}-lease
 subjects:
   - kind: ServiceAccount
-    name: {{ include "operator.serviceAccount" . }}
+    name: {{ include "metastore-operator.serviceAccount" . }}
     namespace: {{ .Release.Namespace }}
 {{- if .Values.watch.namespaces }}
 {{- range .Values.watch.namespaces }}
@@ -46,25 +46,25 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: {{ include "operator.name" $ }}
+  name: {{ include "metastore-operator.fullname" $ }}
   namespace: {{ . }}
-  labels: {{- include "operator.labels" $ | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" $ | nindent 4 }}
 rules:
-  {{- include "operator.rules" $ | nindent 2 }}
+  {{- include "metastore-operator.rules" $ | nindent 2 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: {{ include "operator.name" $ }}
+  name: {{ include "metastore-operator.fullname" $ }}
   namespace: {{ . }}
-  labels: {{- include "operator.labels" $ | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" $ | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: {{ include "operator.name" $ }}
+  name: {{ include "metastore-operator.fullname" $ }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "operator.serviceAccount" $ }}
+    name: {{ include "metastore-operator.serviceAccount" $ }}
     namespace: {{ $.Release.Namespace }}
 {{- end }}
 {{- else }}
@@ -72,10 +72,10 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ include "operator.name" . }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  name: {{ include "metastore-operator.fullname" . }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
 rules:
-  {{- include "operator.rules" . | nindent 2 }}
+  {{- include "metastore-operator.rules" . | nindent 2 }}
   # To spread members, and to replace those whose volumes are tied to a cordoned node.
   - apiGroups: [""]
     resources: [nodes]
@@ -86,21 +86,24 @@ rules:
   # To detect CRDs that are older than the operator.
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
-    resourceNames: [metastoreclusters.metastore.io, metastorebackups.metastore.io, metastorebackupschedules.metastore.io, metastoretasks.metastore.io, metastoreusers.metastore.io]
+    resourceNames:
+      {{- range $path, $_ := required "the chart has no CRDs in files/crds/" (.Files.Glob "files/crds/*.yaml" | default nil) }}
+      - {{ base $path | trimSuffix ".yaml" }}.metastore.io
+      {{- end }}
     verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: {{ include "operator.name" . }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  name: {{ include "metastore-operator.fullname" . }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
-  name: {{ include "operator.name" . }}
+  name: {{ include "metastore-operator.fullname" . }}
 subjects:
   - kind: ServiceAccount
-    name: {{ include "operator.serviceAccount" . }}
+    name: {{ include "metastore-operator.serviceAccount" . }}
     namespace: {{ .Release.Namespace }}
 {{- end }}
 {{- if .Values.rbac.aggregateClusterRoles }}
@@ -108,9 +111,9 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ include "operator.name" . }}-view
+  name: {{ include "metastore-operator.fullname" . }}-view
   labels:
-    {{- include "operator.labels" . | nindent 4 }}
+    {{- include "metastore-operator.labels" . | nindent 4 }}
     rbac.authorization.k8s.io/aggregate-to-view: "true"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
@@ -122,14 +125,14 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: {{ include "operator.name" . }}-edit
+  name: {{ include "metastore-operator.fullname" . }}-edit
   labels:
-    {{- include "operator.labels" . | nindent 4 }}
+    {{- include "metastore-operator.labels" . | nindent 4 }}
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [metastore.io]
-    resources: [metastoreclusters, metastoreclusters/scale, metastorebackups, metastorebackupschedules, metastoretasks, metastoreusers]
+    resources: [metastoreclusters, metastoreclusters/scale, metastorebackups, metastorebackupschedules, metastorebackupstores, metastoretasks, metastoreusers]
     verbs: [create, update, patch, delete]
 {{- end }}
 {{- end }}

@@ -46,17 +46,13 @@ load_release() {
         "$kind" load docker-image "${REGISTRY:+$REGISTRY/}$image"
     done
 }
-# install_charts CRDS OPERATOR
-install_charts() {
-    helm install metastore-operator-crds "$1"
-    helm install metastore-operator "$2" --namespace metastore-system --create-namespace
-}
 
 "$kind" create cluster --wait 5m
 case ${1:-charts} in
 charts)
     load_release
-    install_charts "$target"/dist/metastore-operator{-crds,}-"$version.tgz"
+    helm install metastore-operator "$target/dist/metastore-operator-$version.tgz" \
+        --namespace metastore-system --create-namespace
     ;;
 manifest)
     load_release

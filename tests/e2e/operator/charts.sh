@@ -3,7 +3,7 @@
 
 deploy_team_chart() {
     helm upgrade --install team "$root/charts/metastore-cluster" \
-        --set spec.storage.size=1Gi,spec.recovery.memberReplacement.unhealthyAfter=60s \
+        --set fullnameOverride=team,spec.storage.size=1Gi,spec.recovery.memberReplacement.unhealthyAfter=60s \
         --values <(echo "{\"spec\": {$production}}") "$@"
 }
 install_cluster_chart() {
@@ -34,22 +34,6 @@ member_on_node_2() {
         -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}'
 }
 step "a new member is scheduled onto a lost node" new_member_on_lost_node
-deploy_standalone_chart() { helm upgrade --install standalone "$root/charts/metastore" --set persistence.size=1Gi --set-json "resources=$resources" "$@"; }
-cluster_without_operator() {
-    deploy_standalone_chart --wait --timeout "${timeout_seconds}s"
-    helm test standalone
-    ctl_in_pod standalone put key value
-    deploy_standalone_chart --set logLevel=warn --wait --timeout "${timeout_seconds}s"
-    kubectl rollout status statefulset/standalone --timeout="${timeout_seconds}s"
-    helm test standalone
-    ctl_in_pod standalone get key | grep -x value
-    # The chart must reject scaling down: it does not remove members from the cluster, so quorum would be lost.
-    if deploy_standalone_chart --set replicaCount=1 2>&1 | tee "$work/rejected"; then return 1; fi
-    grep "replicaCount cannot change from 3 to 1" "$work/rejected"
-    helm uninstall standalone
-}
-ctl_in_pod() { kubectl exec "$1-0" -- metastorectl "${@:2}"; }
-step "a cluster without the operator, and its upgrade" cluster_without_operator
 upgrade_operator() {
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values \
         --set replicas=1,logLevel=debug --wait --timeout "${timeout_seconds}s"
@@ -66,15 +50,12 @@ non_default_values() {
     validate_chart metastore-operator 'watch.namespaces={default,kube-system}'
     validate_chart metastore-operator networkPolicy.enabled=true,monitoring.dashboard=true,rbac.aggregateClusterRoles=false
     validate_chart metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backups.nightly.store.pvc.claimName=backups'
-    validate_chart metastore networkPolicy.enabled=true,persistence.enabled=false,pdb.create=false,service.type=NodePort
-    validate_chart metastore auth.client.secureTransport=true,auth.client.existingSecret=a,auth.client.enableAuthentication=true
 }
 step "the API server accepts the charts with non-default values" non_default_values
 third_party_resources() {
     kubectl apply --server-side -f "$("$root/tests/tools/install-crds.sh" | tail -n 1)"
     kubectl wait --for=condition=Established crd --all --timeout="${timeout_seconds}s"
     validate_chart metastore-operator monitoring.podMonitor=true,monitoring.prometheusRule=true
-    validate_chart metastore metrics.podMonitor.enabled=true,metrics.prometheusRule.enabled=true
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster

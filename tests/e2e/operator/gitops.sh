@@ -6,7 +6,7 @@ git_store="{\"s3\": {\"bucket\": \"backups\", \"endpoint\": \"http://$s3_address
 deploy_git_chart() {
     helm upgrade --install git "$root/charts/metastore-cluster" --wait --timeout "$((2 * timeout_seconds))s" \
         --set "spec.replicas=${git_replicas:=3},spec.storage.size=1Gi,spec.deletion.policy=Delete" \
-        --set spec.recovery.memberReplacement.unhealthyAfter=45s \
+        --set fullnameOverride=git,spec.recovery.memberReplacement.unhealthyAfter=45s \
         --values <(echo "{\"spec\": {$production}}") --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
 }
 has_bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }

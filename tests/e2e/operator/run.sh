@@ -274,7 +274,6 @@ step "the nodes load the images" load_images
 
 # --- the operator, and the cluster `example`
 install_operator() {
-    helm install metastore-operator-crds "$root/charts/metastore-operator-crds"
     # The replicas run on different nodes, so that one survives the loss of a node.
     helm install metastore-operator "$root/charts/metastore-operator" \
         --namespace metastore-system --create-namespace --set replicas=2 \
@@ -372,11 +371,10 @@ count_backups() { find "$work/objects" -name '*.manifest.json' | wc -l; }
 uninstall() {
     local before
     before=$(count_backups)
-    helm upgrade metastore-operator-crds "$root/charts/metastore-operator-crds" --set keep=false
-    helm uninstall metastore-operator-crds
-    kubectl wait --for=delete crd/metastoreclusters.metastore.io crd/metastorebackups.metastore.io --timeout="${timeout_seconds}s"
+    kubectl delete crd -l app.kubernetes.io/part-of=metastore --timeout="${timeout_seconds}s"
+    output_is "" kubectl get crd metastoreclusters.metastore.io --ignore-not-found -o name
     helm uninstall metastore-operator --namespace metastore-system
     [ "$(count_backups)" = "$before" ] || die "backups were deleted from the bucket"
 }
-step "the charts are uninstalled, and the backups remain" uninstall
+step "the operator is uninstalled, and the backups remain" uninstall
 say "done"

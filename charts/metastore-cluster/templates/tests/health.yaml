@@ -1,4 +1,4 @@
-{{- $name := default .Release.Name .Values.name }}
+{{- $name := include "metastore-cluster.fullname" . }}
 {{- $tls := .Values.spec.tls | default dict }}
 {{- $issuer := $tls.issuer | default dict }}
 {{- $isEncrypted := ne (($tls.client | default dict).mode | default "Disabled") "Disabled" }}

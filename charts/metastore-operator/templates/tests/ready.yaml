@@ -1,16 +1,16 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  name: {{ include "operator.name" . }}-test
+  name: {{ include "metastore-operator.fullname" . }}-test
   namespace: {{ .Release.Namespace }}
-  labels: {{- include "operator.labels" . | nindent 4 }}
+  labels: {{- include "metastore-operator.labels" . | nindent 4 }}
   annotations:
     helm.sh/hook: test
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   restartPolicy: Never
-  serviceAccountName: {{ include "operator.serviceAccount" . }}
-  securityContext: {{- include "operator.podSecurity" . | nindent 4 }}
+  serviceAccountName: {{ include "metastore-operator.serviceAccount" . }}
+  securityContext: {{- include "metastore-operator.podSecurity" . | nindent 4 }}
   {{- with .Values.image.pullSecrets }}
   imagePullSecrets:
     {{- range . }}
@@ -19,7 +19,7 @@ spec:
   {{- end }}
   containers:
     - name: test
-      image: {{ include "operator.image" . | quote }}
+      image: {{ include "metastore-operator.image" . | quote }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
       # Runs with the operator's permissions, to check that the CRDs exist and are readable.
       command: [kubectl-metastore]

@@ -120,7 +120,10 @@ fn values_schema() -> String {
         "additionalProperties": false,
         "properties": {
             "global": {"type": "object"},
-            "name": {"type": "string", "pattern": "^([a-z0-9]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
+            // For the `condition` of a parent chart's dependency.
+            "enabled": {"type": "boolean"},
+            "nameOverride": {"type": "string"},
+            "fullnameOverride": {"type": "string", "pattern": "^([a-z0-9]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
             "labels": string_map,
             "annotations": string_map,
             "spec": spec_of(MetaStoreCluster::crd()),

@@ -1,9 +1,0 @@
-apiVersion: v2
-name: metastore
-description: A fixed-size MetaStore cluster, without the operator
-type: application
-version: 0.1.0
-appVersion: 0.1.0
-kubeVersion: ">=1.29.0-0"
-keywords: [etcd, metastore, key-value]
-icon: data:image/svg+xml;base64,PHN2ZyB4bWxucz0iaHR0cDovL3d3dy53My5vcmcvMjAwMC9zdmciIHZpZXdCb3g9IjAgMCA2NCA2NCI+PHJlY3Qgd2lkdGg9IjY0IiBoZWlnaHQ9IjY0IiByeD0iMTIiIGZpbGw9IiMxZjNhNWYiLz48ZyBmaWxsPSJub25lIiBzdHJva2U9IiNmZmYiIHN0cm9rZS13aWR0aD0iMyI+PHBhdGggZD0iTTMyIDE4IDE2IDQ0aDMyeiIvPjwvZz48ZyBmaWxsPSIjZmZiMzQ3Ij48Y2lyY2xlIGN4PSIzMiIgY3k9IjE4IiByPSI4Ii8+PGNpcmNsZSBjeD0iMTYiIGN5PSI0NCIgcj0iOCIvPjxjaXJjbGUgY3g9IjQ4IiBjeT0iNDQiIHI9IjgiLz48L2c+PC9zdmc+
