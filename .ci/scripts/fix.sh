@@ -7,7 +7,6 @@ cargo run --quiet --package metastore-proto-codegen
 cargo run --quiet --package metastore-operator-api --bin crdgen -- .
 # Copied, because Flux drops symlinks from charts.
 cp crds/*.yaml charts/metastore-operator/files/crds/
-cp docs/monitoring/{dashboard.json,rules.yaml,operator-rules.yaml} charts/metastore-operator/files/
 METASTORE_WRITE_PAGES=1 cargo test --quiet --package metastore-tests --test tidy generated
 cargo clippy --workspace --all-targets --fix --allow-dirty --allow-staged
 cargo fmt --all

@@ -468,6 +468,23 @@ fn charts_fail_to_render_without_their_files() {
     }
 }
 
+#[test]
+#[ignore = "needs external tools"]
+fn the_dashboard_matches_grafanas_types() {
+    let check = |path: &Path| {
+        Command::new(root().join("tests/tools/check-dashboard.sh")).arg(path).output().unwrap()
+    };
+    let dashboard = root().join("charts/metastore-operator/files/dashboard.json");
+    let output = check(&dashboard);
+    let printed = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&printed));
+
+    let broken = tempfile::NamedTempFile::new().unwrap();
+    let text = fs::read_to_string(dashboard).unwrap();
+    fs::write(&broken, text.replacen("colorMode", "colourMode", 1)).unwrap();
+    assert!(String::from_utf8_lossy(&check(broken.path()).stdout).contains("colourMode"));
+}
+
 /// Each alert links to an existing heading, and the runbook page mentions the alert.
 #[test]
 #[ignore = "needs external tools"]
@@ -477,7 +494,8 @@ fn alerts_link_to_existing_runbooks() {
     };
     let rules = helm.render("metastore-operator", Some("monitoring.prometheusRule=true")).unwrap();
     let page = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
-    let member_rules = fs::read_to_string(root().join("docs/monitoring/rules.yaml")).unwrap();
+    let member_rules =
+        fs::read_to_string(root().join("charts/metastore-operator/files/rules.yaml")).unwrap();
     let anchors: Vec<_> = page
         .lines()
         .filter_map(|line| line.strip_prefix('#'))

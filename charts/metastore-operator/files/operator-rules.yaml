@@ -58,7 +58,7 @@ groups:
           summary: '{{ $labels.namespace }}/{{ $labels.metastore_cluster }} cannot be reached by the operator.'
           runbook: docs/runbooks.md#the-operator-cannot-reach-any-member
       - alert: MetaStoreClusterDegraded
-        expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="Degraded"}) == 1'
+        expr: 'max by (namespace, metastore_cluster) (metastore_operator_cluster_condition{condition="AllMembersReady"}) == 0'
         for: 15m
         labels:
           severity: warning

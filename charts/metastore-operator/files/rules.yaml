@@ -173,8 +173,11 @@ groups:
           summary: 'Member {{ $labels.server_id }} is full: {{ $labels.job }} rejects writes.'
           description: 'Free space or raise --quota-backend-bytes, and then disarm the alarm. It does not clear automatically.'
           runbook: docs/runbooks.md#low-space
+      # etcd has no metastore_quota_used_bytes. Its quota applies to the size of its file.
       - alert: MetaStoreNearlyFull
-        expr: 'etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"} / (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0) > 0.9'
+        expr: |
+          (metastore_quota_used_bytes{job=~".*(etcd|metastore).*"} or etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"})
+          / (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0) > 0.9
         for: 5m
         labels:
           severity: critical
@@ -183,7 +186,11 @@ groups:
           description: 'At 100% the cluster refuses writes (--quota-backend-bytes).'
           runbook: docs/runbooks.md#low-space
       - alert: MetaStoreFillingUp
-        expr: 'predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"}[6h], 86400) > (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0)'
+        expr: |
+          (
+            predict_linear(metastore_quota_used_bytes{job=~".*(etcd|metastore).*"}[6h], 86400)
+            or predict_linear(etcd_mvcc_db_total_size_in_bytes{job=~".*(etcd|metastore).*"}[6h], 86400)
+          ) > (etcd_server_quota_backend_bytes{job=~".*(etcd|metastore).*"} > 0)
         for: 1h
         labels:
           severity: warning

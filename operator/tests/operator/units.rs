@@ -286,7 +286,8 @@ fn dashboard_and_alerts_use_only_exported_metrics() {
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         words.filter(|word| word.starts_with("metastore_operator_")).map(str::to_owned).collect()
     };
-    let directory = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/monitoring");
+    let directory =
+        std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../charts/metastore-operator/files");
     for file in ["dashboard.json", "operator-rules.yaml"] {
         let used = names(&std::fs::read_to_string(directory.join(file)).unwrap());
         assert!(!used.is_empty() && used.is_subset(&names(&metrics)), "{file}: {used:?}");

@@ -84,7 +84,7 @@ dashboards() {
     eventually "the members are scraped" has_data "sum(up{job=\"$job\"}) == 3"
     in_shell etcd metastorectl put greeting hello
     in_shell etcd metastorectl get greeting
-    eventually "our dashboard has data" dashboard_has_data "$root/docs/monitoring/dashboard.json"
+    eventually "our dashboard has data" dashboard_has_data "$root/charts/metastore-operator/files/dashboard.json"
     eventually "etcd's dashboard has data" dashboard_has_data "$monitoring/etcd-dashboard.json"
     eventually "each job has one leader" has_data 'count(sum by (job) (etcd_server_is_leader) == 1) == 2'
 }

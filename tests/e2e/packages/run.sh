@@ -80,6 +80,7 @@ http_status() { ip netns exec "$netns-a" curl --silent --noproxy '*' --output /d
 (cd "$dist" && sha256sum --check --quiet ./*.sha256)
 lintian --fail-on error "$dist"/*.deb
 dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/docs/runbooks.md$'
+dpkg --contents "$dist"/metastore_*.deb | grep 'usr/share/doc/metastore/charts/metastore-operator/files/rules.yaml$'
 
 for machine in a b; do
     cp -a "$debian" "$work/$machine"

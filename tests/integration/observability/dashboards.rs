@@ -1,4 +1,4 @@
-//! Checks the dashboard and alerts in `docs/monitoring/`.
+//! Checks the dashboard and alerts in `charts/metastore-operator/files/`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,8 +13,17 @@ use serde_json::Value;
 /// Prefixes of metric names in expressions.
 const PREFIXES: &[&str] = &["etcd_", "grpc_", "metastore_", "process_", "os_"];
 
-fn docs_dir() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs")
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn chart_file(name: &str) -> PathBuf {
+    root().join("charts/metastore-operator/files").join(name)
+}
+
+/// The promtool tests of the rule file `name`.
+fn rule_tests(name: &str) -> PathBuf {
+    root().join("tests/integration/observability").join(name).with_extension("test.yaml")
 }
 
 /// The names of the series that a server exports.
@@ -67,11 +76,11 @@ fn assert_metrics_exist(location: &str, expression: &str) {
 
 #[test]
 fn alerts_have_valid_metrics_and_runbooks() {
-    let path = docs_dir().join("monitoring/rules.yaml");
+    let path = chart_file("rules.yaml");
     let text = fs::read_to_string(&path).unwrap();
     let rules: Value = serde_saphyr::from_str(&text).expect("valid YAML");
     let groups = rules["groups"].as_array().expect("groups");
-    let runbooks = fs::read_to_string(docs_dir().join("runbooks.md")).unwrap();
+    let runbooks = fs::read_to_string(root().join("docs/runbooks.md")).unwrap();
     let runbooks = runbooks.to_lowercase();
     let mut alerts = BTreeSet::new();
     for rule in groups.iter().flat_map(|group| group["rules"].as_array().expect("rules")) {
@@ -98,25 +107,21 @@ fn alerts_have_valid_metrics_and_runbooks() {
 #[test]
 #[ignore = "needs external tools"]
 fn alert_rules_are_valid_and_fire() {
-    for command in [
-        ["check", "rules", "rules.yaml"],
-        ["test", "rules", "rules.test.yaml"],
-        ["test", "rules", "operator-rules.test.yaml"],
+    for (command, file) in [
+        ("check", chart_file("rules.yaml")),
+        ("test", rule_tests("rules.yaml")),
+        ("test", rule_tests("operator-rules.yaml")),
     ] {
-        let output = Command::new(promtool())
-            .args(command)
-            .current_dir(docs_dir().join("monitoring"))
-            .output()
-            .unwrap();
+        let output = Command::new(promtool()).args([command, "rules"]).arg(&file).output().unwrap();
         let printed = [output.stdout, output.stderr].concat();
         let printed = String::from_utf8_lossy(&printed);
-        assert!(output.status.success(), "promtool {command:?}: {printed}");
+        assert!(output.status.success(), "promtool {command} {}: {printed}", file.display());
     }
 }
 
 #[test]
 fn dashboard_uses_only_exported_metrics() {
-    let path = docs_dir().join("monitoring/dashboard.json");
+    let path = chart_file("dashboard.json");
     let text = fs::read_to_string(&path).unwrap();
     let dashboard: Value = serde_json::from_str(&text).expect("valid JSON");
     let mut expression_count = 0;
@@ -139,14 +144,13 @@ fn dashboard_uses_only_exported_metrics() {
 
 #[test]
 fn every_alert_has_a_rule_test() {
-    for name in ["rules", "operator-rules"] {
-        let read = |suffix: &str| -> Value {
-            let path = docs_dir().join(format!("monitoring/{name}{suffix}"));
+    for name in ["rules.yaml", "operator-rules.yaml"] {
+        let read = |path: PathBuf| -> Value {
             serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap()
         };
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let mut fired_alerts = String::new();
-        for test in list(&read(".test.yaml")["tests"]) {
+        for test in list(&read(rule_tests(name))["tests"]) {
             let checks = list(&test["alert_rule_test"]).into_iter();
             fired_alerts.extend(
                 checks
@@ -159,7 +163,9 @@ fn every_alert_has_a_rule_test() {
             fired_alerts
                 .extend(samples.map(|sample| sample["labels"].as_str().unwrap().to_owned()));
         }
-        for rule in list(&read(".yaml")["groups"]).iter().flat_map(|group| list(&group["rules"])) {
+        for rule in
+            list(&read(chart_file(name))["groups"]).iter().flat_map(|group| list(&group["rules"]))
+        {
             assert!(
                 fired_alerts.contains(&rule["alert"].to_string()),
                 "no test fires {}",

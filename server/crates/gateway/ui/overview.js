@@ -43,7 +43,7 @@ export const memberLinks = (members) =>
 // Each rule detects one problem, and returns its severity, a headline, the effect on clients, and the steps to fix it.
 // The first rule that applies provides the view's headline.
 // A rule states only what this member knows: it cannot tell a member that is down from a network partition.
-// The thresholds are those of the alerts in docs/monitoring/rules.yaml.
+// The thresholds are those of the alerts in charts/metastore-operator/files/rules.yaml.
 const RULES = [
   ({ isUnresponsive, now, local, up }) =>
     isUnresponsive && [

@@ -1,6 +1,6 @@
-# Tests the alerts on a three-member cluster: `promtool test rules docs/monitoring/rules.test.yaml`.
+# Tests the alerts on a three-member cluster: `promtool test rules rules.test.yaml`.
 rule_files:
-  - rules.yaml
+  - ../../../charts/metastore-operator/files/rules.yaml
 evaluation_interval: 1m
 tests:
   - name: two members exit twenty minutes apart
@@ -404,7 +404,34 @@ tests:
           - {labels: '{alertname="MetaStoreLogSyncStalls",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreCommitsSlow",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreNetworkSlow",job="metastore",instance="a"}', value: 1}
-  - name: member a is nearly full, b is filling up, and c has room
+  - name: the quota alerts follow the counted bytes, whatever the size of the files
+    interval: 1m
+    input_series:
+      - series: metastore_quota_used_bytes{job="metastore",instance="a"}
+        values: "950x90"
+      - series: etcd_mvcc_db_total_size_in_bytes{job="metastore",instance="a"}
+        values: "100x90"
+      - series: etcd_server_quota_backend_bytes{job="metastore",instance="a"}
+        values: "1000x90"
+      - series: metastore_quota_used_bytes{job="metastore",instance="b"}
+        values: "100+1x90"
+      - series: etcd_mvcc_db_total_size_in_bytes{job="metastore",instance="b"}
+        values: "100x90"
+      - series: etcd_server_quota_backend_bytes{job="metastore",instance="b"}
+        values: "1000x90"
+      - series: metastore_quota_used_bytes{job="metastore",instance="c"}
+        values: "100x90"
+      - series: etcd_mvcc_db_total_size_in_bytes{job="metastore",instance="c"}
+        values: "950+1x90"
+      - series: etcd_server_quota_backend_bytes{job="metastore",instance="c"}
+        values: "1000x90"
+    promql_expr_test:
+      - eval_time: 80m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreNearlyFull",job="metastore",instance="a"}', value: 1}
+          - {labels: '{alertname="MetaStoreFillingUp",job="metastore",instance="b"}', value: 1}
+  - name: on etcd, member a is nearly full, b is filling up, and c has room
     interval: 1m
     input_series:
       - series: etcd_mvcc_db_total_size_in_bytes{job="metastore",instance="a"}

@@ -1,7 +1,7 @@
-# Tests the operator's alerts: `promtool test rules docs/monitoring/operator-rules.test.yaml`.
+# Tests the operator's alerts: `promtool test rules operator-rules.test.yaml`.
 # Each check lists all alerts that fire, so a false alert fails it, too.
 rule_files:
-  - operator-rules.yaml
+  - ../../../charts/metastore-operator/files/operator-rules.yaml
 evaluation_interval: 1m
 tests:
   - name: a healthy cluster without backups, which is deleted after 40 minutes
@@ -13,8 +13,8 @@ tests:
         values: "1x40 stale"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="ClusterIDConsistent"}
         values: "1x40 stale"
-      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="Degraded"}
-        values: "0x40 stale"
+      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="AllMembersReady"}
+        values: "1x40 stale"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="StorageHealthy"}
         values: "1x40 stale"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="c",condition="BackupHealthy"}
@@ -111,8 +111,8 @@ tests:
         values: "0x40"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="unreachable",condition="Available"}
         values: "-1x40"
-      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="degraded",condition="Degraded"}
-        values: "1x40"
+      - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="degraded",condition="AllMembersReady"}
+        values: "0x40"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="storageunhealthy",condition="StorageHealthy"}
         values: "0x40"
       - series: metastore_operator_cluster_condition{namespace="a",metastore_cluster="backupunhealthy",condition="BackupHealthy"}
