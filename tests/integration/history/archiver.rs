@@ -866,3 +866,43 @@ async fn a_snapshot_taken_while_the_clock_was_behind_does_not_expire_the_archive
     })
     .await;
 }
+
+/// The source of a live migration still serves reads after the cutover, and looks idle.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn an_archiver_on_a_fenced_source_fails_and_its_archive_stops_growing() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_member(Member::start(Binary::Etcd).await);
+        let archiver = setup.start_synced_archiver(&[]).await;
+        let mirror_flag = format!("--mirror-endpoints={}", setup.member.endpoint());
+        let mirror = MemberBuilder::new(Binary::MetaStore).flag(mirror_flag).start().await;
+        let last_revision = mirror.client().put("before", "value").await.unwrap();
+        ctl(&mirror, &["cutover", "--max-pause=1m"]);
+
+        let date = run_command(Command::new("date").args(["-u", "+%FT%T.%3NZ"])).unwrap();
+        let after_cutover = date.trim();
+        mirror.client().put("after", "value").await.unwrap();
+
+        // A heartbeat is due every 1.2 s, so by this lag a healthy archiver has written several.
+        let assert_fails = async |archiver: &Archiver| {
+            eventually("the archiver fails and lags", TIMEOUT, || async {
+                let status = archiver.status();
+                let is_failing = status["error"].as_str().unwrap().contains("CORRUPT alarm");
+                ensure(is_failing && status["lagSeconds"].as_f64().unwrap() > 5.0, status)
+            })
+            .await;
+            let metrics = metastore_tests::http::get(&archiver.address, "/metrics").text();
+            assert_contains(&metrics, "metastore_history_failing 1");
+        };
+        assert_fails(&archiver).await;
+        setup.wait_for_archive(last_revision).await;
+        setup.assert_export_fails(after_cutover, "not archived yet");
+
+        archiver.stop();
+        let archiver = setup.start_archiver("restarted", &[]);
+        archiver.wait_for_log("CORRUPT alarm").await;
+        assert_fails(&archiver).await;
+        setup.assert_export_fails(after_cutover, "not archived yet");
+    })
+    .await;
+}

@@ -160,6 +160,7 @@ async fn take_snapshot(
     let mut file = scratch_file(&spool.directory)?;
     cluster.save_snapshot(&file).await?;
     let time_ms = now_ms();
+    archiver.check_not_fenced().await?;
     // The cluster's revision can advance before the snapshot begins, so the revision is read from the file.
     let read = || Snapshot::from_file(file.try_clone()?, Path::new("the snapshot"));
     let revision = tokio::task::block_in_place(read)?.revision;

@@ -84,7 +84,8 @@ impl Recorder<'_> {
 
     /// Runs one watch until it fails.
     async fn watch(&mut self) -> anyhow::Result<()> {
-        let Archiver { cluster, interval, .. } = self.archiver;
+        let archiver = self.archiver;
+        let Archiver { cluster, interval, .. } = archiver;
         let all_keys = KeyRange::all();
         let can_resume = match &self.file {
             Some(file) => cluster.has_position(file.base).await?,
@@ -92,6 +93,7 @@ impl Recorder<'_> {
         };
         if !can_resume {
             let complete_ms = now_ms();
+            self.archiver.check_not_fenced().await?;
             let base = cluster.position(cluster.header(&all_keys).await?.revision).await?;
             let base = base.context("the newest revision was compacted before it could be read")?;
             self.file =
@@ -104,7 +106,7 @@ impl Recorder<'_> {
 
         let mut polls = pin!(stream::repeat(()).then(|()| async {
             sleep(POLL_INTERVAL.min(*interval)).await;
-            (now_ms(), cluster.header(&all_keys).await)
+            (now_ms(), cluster.header(&all_keys).await, archiver.check_not_fenced().await)
         }));
         // Polls that the watch has not caught up with, each `(request time, cluster revision, response time)`.
         let mut pending_polls: VecDeque<(i64, i64, Instant)> = VecDeque::new();
@@ -126,14 +128,15 @@ impl Recorder<'_> {
                     }
                     (idle_ticks, self.idle_timeout) = (0, IDLE_TIMEOUT);
                 }
-                Some((requested_ms, header)) = polls.next() => {
+                Some((requested_ms, header, not_fenced)) = polls.next() => {
                     let header = header?;
                     ensure!(
                         header.cluster_id == start.cluster_id && header.revision >= polled_revision,
                         "the endpoints now point to another cluster"
                     );
                     polled_revision = header.revision;
-                    if pending_polls.len() < POLLS_MAX {
+                    // The watch goes on, to record the last changes before the alarm.
+                    if not_fenced.is_ok() && pending_polls.len() < POLLS_MAX {
                         pending_polls.push_back((requested_ms, header.revision, Instant::now()));
                     }
                     let pending = pending_polls.front().filter(|(_, revision, _)| *revision > file.last_revision());
@@ -141,7 +144,7 @@ impl Recorder<'_> {
                         self.idle_timeout *= 2;
                         anyhow::bail!("the member has not sent revision {}", file.last_revision() + 1);
                     }
-                    self.archiver.report(WATCH_TASK, None);
+                    self.archiver.report(WATCH_TASK, not_fenced.as_ref().err());
                 }
                 _ = ticks.tick() => {
                     // An empty file records that nothing changed up to its timestamp. The first one is written

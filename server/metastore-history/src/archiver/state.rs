@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use anyhow::ensure;
+use metastore_proto::etcdserverpb::{AlarmType, StatusRequest, StatusResponse};
+use metastore_proto::rpc;
 use parking_lot::Mutex;
 
 use super::spool::Spool;
@@ -58,6 +61,21 @@ pub struct Progress {
 }
 
 impl Archiver {
+    /// Fails if the cluster has a `CORRUPT` alarm, with which a live migration fences its source.
+    /// Such a cluster still serves reads and looks idle, while the changes happen elsewhere.
+    pub async fn check_not_fenced(&self) -> anyhow::Result<()> {
+        // Unlike a list of the alarms, the status costs etcd no log entry.
+        let status: StatusResponse =
+            self.cluster.call(&rpc::STATUS, &StatusRequest::default()).await?;
+        let alarm = format!("alarm:{}", AlarmType::Corrupt.as_str_name());
+        ensure!(
+            !status.errors.iter().any(|error| error.contains(&alarm)),
+            "the cluster has a CORRUPT alarm, so its data is stale or inconsistent; after a live \
+             migration, point --endpoints at the new cluster"
+        );
+        Ok(())
+    }
+
     /// Records that the cluster had no change after `position` up to `time_ms`.
     pub fn confirm_unchanged(&self, position: Position, time_ms: i64) {
         if let Some((_, end)) = &mut self.progress.lock().archived
