@@ -3,6 +3,7 @@
 #![allow(missing_docs, clippy::unwrap_used)]
 
 mod faults;
+mod identity;
 mod list_append;
 
 use std::path::Path;

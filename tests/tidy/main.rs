@@ -323,6 +323,8 @@ fn only_allowlisted_files_call_is_mirroring() {
         // These two report the live migration state.
         "server/crates/member/src/recent.rs",
         "server/crates/member/src/status.rs",
+        // Decides which cluster a request to the source may go to.
+        "server/crates/mirror/src/identity.rs",
         // These two mirror the source cluster or switch the authoritative cluster.
         "server/crates/mirror/src/ingest.rs",
         "server/crates/mirror/src/rollback.rs",

@@ -17,10 +17,11 @@ pub struct MirrorStatusResponse {
     /// "authoritative" after a cutover. Empty if this cluster has never mirrored another one.
     #[prost(string, tag = "2")]
     pub stage: ::prost::alloc::string::String,
-    /// The source's latest revision, or 0 if the source is not responding. After a cutover, only set with `check`.
+    /// The source's latest revision, or 0 if `source_error` is set. After a cutover, only set with `check`.
     #[prost(int64, tag = "3")]
     pub source_revision: i64,
-    /// Why the mirror is not keeping up and, with `check`, anything else that blocks a cutover.
+    /// Why the mirror is not keeping up, and which members have a problem with their `--mirror-endpoints`. With `check`,
+    /// also anything else that blocks a cutover.
     #[prost(string, repeated, tag = "4")]
     pub blockers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The source's last revision before the cutover, or 0 if there has been no cutover.
@@ -40,13 +41,26 @@ pub struct MirrorStatusResponse {
     pub compared_revision: i64,
     #[prost(uint64, tag = "10")]
     pub compared_seconds_ago: u64,
+    /// The source's cluster id. After a cutover, only set with `check`: the id of the cluster at `source_endpoints`.
+    #[prost(uint64, tag = "11")]
+    pub source_cluster_id: u64,
+    /// This member's `--mirror-endpoints`. After a cutover, only set with `check`.
+    #[prost(string, repeated, tag = "12")]
+    pub source_endpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// Why the source's revision could not be read.
+    #[prost(string, tag = "13")]
+    pub source_error: ::prost::alloc::string::String,
+    /// The source is the etcd of a rollback. An etcd that this cluster mirrored before has stale data.
+    #[prost(bool, tag = "14")]
+    pub has_rolled_back: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CutoverRequest {
     /// The cutover is aborted if it pauses writes for longer than this. 0 selects the default of 2000 ms.
     #[prost(uint64, tag = "1")]
     pub max_pause_milliseconds: u64,
-    /// Cut over even though the source is unreachable. Data that has not been mirrored is lost.
+    /// Cut over without the source. Data that has not been mirrored is lost. Rejected if any member gets a response from
+    /// the source, even an error.
     #[prost(bool, tag = "2")]
     pub accept_data_loss: bool,
     /// Cut over even if clients still write directly to the source. Those clients will get errors.

@@ -8,7 +8,7 @@ use std::{fs, io};
 
 use futures::future::join_all;
 use http::Uri;
-use metastore_client::{Cluster, Credentials, DialOptions};
+use metastore_client::{Credentials, DialOptions};
 use metastore_data_directory::identity::SeedMember;
 use metastore_keyspace::Keyspace;
 use metastore_mirror::{Seed, SourceCluster};
@@ -55,10 +55,8 @@ fn source_client(settings: &MirrorSettings) -> Result<Arc<SourceCluster>, RunErr
         keepalive_timeout: KEEPALIVE_TIMEOUT,
         ..DialOptions::default()
     };
-    let cluster = Cluster::new(&settings.endpoints, options);
-    let cluster =
-        cluster.map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))?;
-    Ok(SourceCluster::new(cluster))
+    SourceCluster::new(&settings.endpoints, options)
+        .map_err(|error| RunError::Fatal(format!("--mirror-endpoints: {error}")))
 }
 
 /// The marker file that records, across restarts, that this member has inherited an address from the source.
@@ -93,6 +91,7 @@ pub async fn serve_on_source_address(
     }
     let client_for = |endpoint: &String| {
         source_client(&MirrorSettings { endpoints: vec![endpoint.clone()], ..settings.clone() })
+            .inspect(|member| member.restrict_to_source_of(&keyspace))
     };
     let endpoints = local_endpoints(&settings.endpoints).await;
     let members: Result<Vec<_>, _> = endpoints.iter().map(client_for).collect();
@@ -123,9 +122,9 @@ pub async fn serve_on_source_address(
 }
 
 /// Returns the endpoints on this host, because only local source members can hold a local address. If there are none
-/// (e.g. when etcd runs in another container), returns all endpoints.
+/// (e.g. when etcd runs in another container), or if the host's addresses are unknown, returns all endpoints.
 async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
-    let interfaces = if_addrs::get_if_addrs().unwrap_or_default();
+    let Ok(interfaces) = if_addrs::get_if_addrs() else { return endpoints.to_vec() };
     let is_local = |address: SocketAddr| {
         let ip = address.ip();
         ip.is_loopback() || interfaces.iter().any(|interface| interface.ip() == ip)
@@ -144,7 +143,7 @@ async fn local_endpoints(endpoints: &[String]) -> Vec<String> {
     if local.is_empty() { endpoints.to_vec() } else { local }
 }
 
-/// Whether all members respond. False if their clients could not be built.
+/// Whether all members respond, and belong to the source. False if their clients could not be built.
 async fn all_running(members: &Result<Vec<Arc<SourceCluster>>, RunError>) -> bool {
     let Ok(members) = members else { return false };
     let probes = members.iter().map(|member| async {

@@ -39,14 +39,38 @@ pub async fn status(
             Some(Stage::Authoritative) => mirror_stage::AUTHORITATIVE,
         }
         .to_owned(),
+        has_rolled_back: keyspace.is_mirroring()
+            && record.as_ref().is_some_and(|record| record.source_cluster_id != 0),
         last_revision: record.map_or(0, |record| record.last_revision),
         ..MirrorStatusResponse::default()
     };
     if let Some(mirror) = call.services().mirror()
         && (keyspace.is_mirroring() || request.check)
     {
-        let revision = tokio::time::timeout(SOURCE_TIMEOUT, mirror.source_revision()).await;
-        response.source_revision = revision.unwrap_or(0);
+        let header = tokio::time::timeout(SOURCE_TIMEOUT, mirror.source().header());
+        let blockers = async {
+            if request.check {
+                mirror.blockers(request.accept_direct_writers).await
+            } else {
+                mirror.problems().await
+            }
+        };
+        let (header, blockers) = tokio::join!(header, blockers);
+        response.blockers = blockers;
+
+        response.source_endpoints = mirror.source().endpoints().to_vec();
+        if keyspace.is_mirroring() {
+            response.source_cluster_id = keyspace.source_cluster_id();
+        }
+        match header {
+            Ok(Ok(header)) => {
+                response.source_cluster_id = header.cluster_id;
+                response.source_revision = header.revision;
+            }
+            Ok(Err(error)) => response.source_error = error.to_string(),
+            Err(_) => response.source_error = format!("no response within {SOURCE_TIMEOUT:?}"),
+        }
+
         if let Some(direct_write) = keyspace.mirror().last_direct_write() {
             response.direct_writes = direct_write.count;
             response.direct_write_seconds_ago = direct_write.at.elapsed().as_secs();
@@ -56,11 +80,6 @@ pub async fn status(
             response.compared_revision = revision;
             response.compared_seconds_ago = at.elapsed().as_secs();
         }
-        response.blockers = if request.check {
-            mirror.blockers(request.accept_direct_writers).await
-        } else {
-            keyspace.mirror().stall().map(|stall| stall.reason).into_iter().collect()
-        };
         response.header = Some(keyspace.header());
     } else if request.check {
         response.blockers = vec![NO_MIRROR_SOURCE.to_owned()];

@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use http::{HeaderMap, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, header};
 use http_body::{Body as HttpBody, Frame};
 use metastore_grpc::ResponseBody;
 use metastore_grpc::in_process::Responses;
 use parking_lot::Mutex;
+use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
 
@@ -143,6 +144,22 @@ impl HttpBody for ResponseFrames {
     fn is_end_stream(&self) -> bool {
         self.has_status && self.body.is_end_stream()
     }
+}
+
+/// Builds a gRPC request.
+pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = path.parse().expect("the path of a gRPC method is a URI");
+    *request.headers_mut() = headers.clone();
+    let request_headers = request.headers_mut();
+    request_headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    request_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    request
+}
+
+pub fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
+    M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Splits a response body into gRPC messages.

@@ -5,20 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, header};
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use metastore_grpc::{frame, rpc};
-use metastore_network::channel::Connection;
+use metastore_network::channel::{Connection, OpenChannel};
 use metastore_network::dial;
 use metastore_network::stream::BoxedStream;
 use metastore_network::tls::ClientTls;
+use metastore_proto::etcdserverpb::AuthEnableResponse;
+use metastore_proto::retry::is_idempotent;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use crate::body::{ReplayBuffer, ResponseFrames, responses, trailers};
+use crate::body::{ReplayBuffer, ResponseFrames, decode, request, responses, trailers};
 use crate::options::DialOptions;
+use crate::verifier::{ExpectedCluster, UnverifiedConnection, Verifier};
 
 /// Why a client cannot be created or cannot connect.
 #[derive(Debug, thiserror::Error)]
@@ -51,6 +56,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Transferring this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
+/// What an HTTP/2 client sends first: the preface, and an empty SETTINGS frame.
+const HTTP2_GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Awaits `response` until a full `timeout` passes without progress, as measured by `byte_count`. A fixed timeout would
 /// fire too early on a slow link, where the response may be queued behind large responses to other requests.
@@ -81,6 +88,11 @@ pub struct Endpoint {
     pub is_deprioritized: AtomicBool,
     /// Counts the watches on this endpoint: each watch holds a clone of this `Arc`.
     pub watches: Arc<()>,
+    /// Whether the latest verification of the endpoint failed.
+    pub is_suspect: AtomicBool,
+    verifier: Option<Arc<dyn Verifier>>,
+    /// The channel that was verified last, and against what. Locked during a verification.
+    verified: tokio::sync::Mutex<Option<(u64, ExpectedCluster)>>,
     received_bytes: Arc<AtomicUsize>,
     sent_bytes: Arc<AtomicUsize>,
 }
@@ -122,6 +134,9 @@ impl Endpoint {
             has_failed: AtomicBool::new(false),
             is_deprioritized: AtomicBool::new(false),
             watches: Arc::default(),
+            is_suspect: AtomicBool::new(false),
+            verifier: options.verifier.clone(),
+            verified: tokio::sync::Mutex::default(),
             received_bytes,
             sent_bytes,
         })
@@ -163,6 +178,69 @@ impl Endpoint {
         matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
     }
 
+    /// Describes what comes back from the endpoint, which may be an error. Returns `None` only if
+    /// nothing does: the connection is refused or times out, or the host is unknown or unreachable.
+    pub async fn sign_of_life(&self) -> Option<String> {
+        // Use a new connection too, because an open one has no errors from dialing or from TLS.
+        let greet = async {
+            let mut stream = self.target.clone().with_alpn(&["h2"]).connect().await?;
+            stream.write_all(HTTP2_GREETING).await?;
+            stream.flush().await?;
+            stream.read_u8().await
+        };
+        match tokio::join!(self.probe(), tokio::time::timeout(PROBE_TIMEOUT, greet)) {
+            (true, _) | (_, Ok(Ok(_))) => Some(format!("{} responds", self.name)),
+            (_, Ok(Err(error))) if !self.target.is_absent(&error) => {
+                Some(format!("{}: {error}", self.name))
+            }
+            _ => None,
+        }
+    }
+
+    /// Verifies that the channel leads to the expected cluster, unless that is already known.
+    async fn verify(
+        &self,
+        channel: &OpenChannel,
+        path: &str,
+        headers: &HeaderMap,
+    ) -> Result<(), Status> {
+        // The verification needs the token that a login returns.
+        let verifier = self.verifier.as_ref().filter(|_| path != rpc::AUTHENTICATE.path());
+        let Some(verifier) = verifier else { return Ok(()) };
+        let Some(expected) = verifier.expected(is_idempotent(path)) else { return Ok(()) };
+
+        let mut verified = self.verified.lock().await;
+        if *verified == Some((channel.id, expected)) && !self.is_suspect.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let (endpoint, connection) = (self.name.as_str(), &self.connection);
+        let connection = UnverifiedConnection { endpoint, connection, channel, headers };
+        let result = verifier.verify(connection, expected).await;
+        self.is_suspect.store(result.is_err(), Ordering::Relaxed);
+        *verified = result.is_ok().then_some((channel.id, expected));
+        result
+    }
+
+    /// Checks the cluster ID of a response. A proxy can switch clusters without a new connection.
+    pub fn verify_response(&self, message: &Bytes) -> Result<(), Status> {
+        let expected = self.verifier.as_ref().and_then(|verifier| verifier.expected(true));
+        let Some(expected) = expected else { return Ok(()) };
+
+        // Every response starts with a header, and this one has nothing else.
+        let response: AuthEnableResponse = decode(message.clone())?;
+        match response.header.map(|header| header.cluster_id) {
+            // etcd's gRPC proxy omits the ID from the watch responses that it generates.
+            Some(id) if id != 0 && id != expected.id => {
+                self.is_suspect.store(true, Ordering::Relaxed);
+                Err(Status::unknown(format!(
+                    "{} has responded with the cluster id {id:x}, not {:x}",
+                    self.name, expected.id
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Waits until the endpoint is marked as failed.
     pub async fn wait_for_failure(&self) {
         while !self.has_failed.load(Ordering::Relaxed) {
@@ -173,7 +251,12 @@ impl Endpoint {
     /// Sends a request and waits for the full response, or for the start of a stream.
     async fn send(&self, request: Request<Body>, is_unary: bool) -> Result<Response<Body>, Status> {
         let is_lease_renewal = is_lease_renewal(&request, is_unary);
-        let result = self.connection.send(request).await;
+        let channel = self.connection.open().await;
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        let (parts, body) = request.into_parts();
+        self.verify(&channel, parts.uri.path(), &parts.headers).await?;
+
+        let result = self.connection.send_on(&channel, Request::from_parts(parts, body)).await;
         let response = result.map_err(|error| Status::unavailable(error.to_string()))?;
         self.has_failed.store(false, Ordering::Relaxed);
         let status = Status::from_header_map(response.headers());
@@ -245,17 +328,6 @@ fn is_lease_renewal(request: &Request<Body>, is_unary: bool) -> bool {
     is_unary && request.uri().path() == rpc::LEASE_KEEP_ALIVE.path()
 }
 
-pub fn request(path: &str, headers: &HeaderMap, body: Body) -> Request<Body> {
-    let mut request = Request::new(body);
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = path.parse().expect("the path of a gRPC method is a URI");
-    *request.headers_mut() = headers.clone();
-    let request_headers = request.headers_mut();
-    request_headers.insert(header::TE, HeaderValue::from_static("trailers"));
-    request_headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    request
-}
-
 /// An endpoint's address and transport.
 #[derive(Clone)]
 pub struct Target {
@@ -307,6 +379,20 @@ impl Target {
             .trim_matches(['[', ']'])
     }
 
+    /// Whether an error of [`Self::connect`] means that there is no server at the address.
+    fn is_absent(&self, error: &io::Error) -> bool {
+        use io::ErrorKind::{
+            ConnectionRefused, HostUnreachable, NetworkUnreachable, NotFound, TimedOut,
+        };
+
+        match error.kind() {
+            ConnectionRefused | HostUnreachable | NetworkUnreachable | TimedOut => true,
+            NotFound => self.is_unix,
+            // The resolver's errors have no kind of their own.
+            _ => error.to_string().starts_with("failed to lookup address information"),
+        }
+    }
+
     /// Connects. The caller is responsible for the timeout.
     ///
     /// # Errors
@@ -335,6 +421,26 @@ impl Target {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_an_absent_server_is_silent() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let closing = listener.local_addr().expect("an address").to_string();
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+
+        for (name, is_silent) in
+            [("127.0.0.1:1", true), ("unix:///missing.sock", true), (closing.as_str(), false)]
+        {
+            let endpoint = Endpoint::new(name, &DialOptions::default()).expect(name);
+            let sign = endpoint.sign_of_life().await;
+            assert_eq!(sign.is_none(), is_silent, "{name}: {sign:?}");
+        }
+
+        // The resolver rejects an empty label without a query.
+        let unknown_host = dial::connect_to("a..b:1").await.expect_err("an invalid name");
+        let target = Target::parse("a..b:1", &DialOptions::default()).expect("an endpoint");
+        assert!(target.is_absent(&unknown_host), "{unknown_host}");
+    }
 
     #[test]
     fn endpoints_are_urls_or_addresses() {

@@ -7,11 +7,14 @@
 //! An unresponsive endpoint is tried last until it recovers. A request fails over to the next endpoint if it was never
 //! sent, or if a learner or leaderless member rejected it. Idempotent requests are also retried when the response is
 //! lost. As in clientv3, a write whose response is lost is never retried, because it may have been executed.
+//!
+//! With a [`Verifier`], a request also fails over from an endpoint that belongs to another cluster.
 
 mod body;
 mod credentials;
 mod endpoint;
 mod options;
+mod verifier;
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt, OptionFuture};
+use futures::future::{BoxFuture, FutureExt};
 use futures::{StreamExt, stream};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Request, Response};
@@ -32,8 +35,8 @@ use metastore_network::stream::BoxedStream;
 use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
-    AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest,
-    WatchRequest, WatchResponse,
+    AuthenticateResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, StatusRequest,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use metastore_proto::retry::{
     UNSENT_PREFIX, is_idempotent, is_member_unavailable, is_rejected_by_learner,
@@ -50,9 +53,12 @@ pub use credentials::{Credentials, LOGIN_ERRORS, needs_login};
 pub use endpoint::DialError;
 pub use metastore_proto::retry::is_unsent;
 pub use options::DialOptions;
+pub use verifier::{
+    ExpectedCluster, UnverifiedConnection, Verifier, wrong_cluster, wrong_cluster_reason,
+};
 
-use body::{ReplayBuffer, responses};
-use endpoint::{Endpoint, request, with_idle_timeout};
+use body::{ReplayBuffer, decode, request, responses};
+use endpoint::{Endpoint, with_idle_timeout};
 
 /// Backoff between rounds over all endpoints, as in clientv3.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
@@ -74,6 +80,10 @@ const FORWARDED_HEADERS: [&str; 5] =
 
 /// Request extension that records the chosen endpoint, and how many bytes it had transferred when it was chosen.
 type ChosenEndpoint = Arc<ArcSwapOption<(Arc<Endpoint>, usize)>>;
+
+/// Request extension that allows only one attempt, on the preferred endpoint.
+#[derive(Clone)]
+struct NoFailover;
 
 /// Selects the headers that a proxy forwards to the cluster.
 pub fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
@@ -166,10 +176,29 @@ impl Cluster {
         Err(last_error)
     }
 
-    /// Connects to every endpoint whose connection is missing or lost.
-    pub async fn connect_all(&self) {
+    /// Requests the status of every endpoint, which also opens and verifies its connection.
+    /// Returns each endpoint's name and result.
+    pub async fn check_endpoints(&self, timeout: Duration) -> Vec<(String, Result<(), Status>)> {
         let endpoints = self.0.endpoints.load_full();
-        futures::future::join_all(endpoints.iter().map(|endpoint| endpoint.probe())).await;
+        let checks = endpoints.iter().map(|endpoint| async move {
+            let body = one_message(&StatusRequest::default());
+            let mut request = request(rpc::STATUS.path(), &HeaderMap::new(), body);
+            request.extensions_mut().insert(NoFailover);
+
+            let response = self.send_unary(Some(&endpoint.name), None, request);
+            let response = with_idle_timeout(timeout, || endpoint.transferred_bytes(), response);
+            let response = response.await.unwrap_or_else(|| Err(Status::unavailable("timed out")));
+            (endpoint.name.clone(), response.map(drop))
+        });
+        futures::future::join_all(checks).await
+    }
+
+    /// Describes each endpoint from which anything comes back, even an error. Omits those that
+    /// refuse connections or time out, and those whose host is unknown or unreachable.
+    pub async fn responding_endpoints(&self) -> Vec<String> {
+        let endpoints = self.0.endpoints.load_full();
+        let signs = endpoints.iter().map(|endpoint| endpoint.sign_of_life());
+        futures::future::join_all(signs).await.into_iter().flatten().collect()
     }
 
     /// Opens an HTTP/1.1 connection to any endpoint. Returns the connection and the endpoint's `host:port`.
@@ -204,7 +233,8 @@ impl Cluster {
             let is_fallback = preferred.is_some_and(|name| endpoint.name != name);
             let has_failed = endpoint.has_failed.load(Ordering::Relaxed);
             let is_deprioritized = endpoint.is_deprioritized.load(Ordering::Relaxed);
-            (is_fallback, has_failed, is_deprioritized)
+            let is_suspect = endpoint.is_suspect.load(Ordering::Relaxed);
+            (is_fallback, is_suspect, has_failed, is_deprioritized)
         });
         order
     }
@@ -213,6 +243,7 @@ impl Cluster {
     pub fn endpoints_without_watches(&self) -> Vec<String> {
         let is_healthy_without_watches = |endpoint: &Arc<Endpoint>| {
             !endpoint.has_failed.load(Ordering::Relaxed)
+                && !endpoint.is_suspect.load(Ordering::Relaxed)
                 && Arc::strong_count(&endpoint.watches) == 1
         };
         let mut endpoints = self.endpoints_by_preference(None);
@@ -358,8 +389,10 @@ impl Cluster {
         timeout: Option<Duration>,
         request: Request<Body>,
     ) -> Result<Bytes, Status> {
-        let (response, _) = self.send(preferred, timeout, request, true).await?;
-        responses(response).single_message().await
+        let (response, endpoint) = self.send(preferred, timeout, request, true).await?;
+        let message = responses(response).single_message().await?;
+        endpoint.verify_response(&message)?;
+        Ok(message)
     }
 
     /// Opens a watch, which ends if the member that serves it becomes leaderless.
@@ -378,7 +411,8 @@ impl Cluster {
         Ok(ClusterWatch {
             responses: responses(response),
             _watch_ref: Arc::clone(&endpoint.watches),
-            endpoint: (self.endpoint_count() > 1).then_some(endpoint),
+            endpoint,
+            can_fail_over: self.endpoint_count() > 1,
             _keep_open: keep_open,
         })
     }
@@ -503,6 +537,7 @@ impl Cluster {
     ) -> RouteResult {
         let path = parts.uri.path();
         let may_retry = is_idempotent(path);
+        let may_fail_over = parts.extensions.get::<NoFailover>().is_none();
         let deadline = Instant::now() + RETRY_TIME_MAX;
         let mut rounds = 0;
         let mut skip_leaderless =
@@ -511,7 +546,11 @@ impl Cluster {
             let mut last_error = Status::unavailable("there is no address available");
             let mut any_leaderless = false;
             let mut any_reachable = false;
-            let endpoints = self.endpoints_by_preference(preferred);
+            let mut wrong_endpoints = 0;
+            let mut endpoints = self.endpoints_by_preference(preferred);
+            if !may_fail_over {
+                endpoints.truncate(1);
+            }
             let count = endpoints.len();
             // A watch on a leaderless member gets no events.
             let requires_leader = path == rpc::WATCH.path() || skip_leaderless && count > 1;
@@ -537,6 +576,11 @@ impl Cluster {
                     }
                     Err(status) => status,
                 };
+                if wrong_cluster_reason(&status).is_some() && messages.cancel_if_unsent() {
+                    wrong_endpoints += 1;
+                    last_error = status;
+                    continue;
+                }
                 let is_leaderless = is_rejected_without_leader(&status);
                 any_leaderless |= is_leaderless;
                 let is_rejected = count > 1 && (is_leaderless || is_rejected_by_learner(&status));
@@ -552,6 +596,9 @@ impl Cluster {
                 } else {
                     return Err(status);
                 }
+            }
+            if !may_fail_over || wrong_endpoints == count.max(1) {
+                return Err(last_error);
             }
             if skip_leaderless && any_leaderless {
                 // No endpoint with a leader served the request. Retry without requiring a leader.
@@ -594,8 +641,9 @@ impl tower::Service<Request<Body>> for Cluster {
 /// A watch on the cluster. Dropping it cancels the watch.
 pub struct ClusterWatch {
     responses: Responses,
-    /// The endpoint serving the watch, if there are others to fail over to.
-    endpoint: Option<Arc<Endpoint>>,
+    /// The endpoint serving the watch.
+    endpoint: Arc<Endpoint>,
+    can_fail_over: bool,
     _watch_ref: Arc<()>,
     /// Dropping this ends the request stream. Dropping only the responses would leave the watch running on the member.
     _keep_open: oneshot::Sender<()>,
@@ -607,18 +655,16 @@ impl ClusterWatch {
     /// # Errors
     /// The cluster's status, or `Unavailable` if the watch ended or its endpoint is unresponsive. Open a new watch.
     pub async fn next(&mut self) -> Result<WatchResponse, Status> {
-        let endpoint = self.endpoint.as_deref();
         let message = tokio::select! {
             biased;
             message = self.responses.next_message() => message,
-            Some(()) = OptionFuture::from(endpoint.map(Endpoint::wait_for_failure)) => {
+            () = self.endpoint.wait_for_failure(), if self.can_fail_over => {
                 return Err(Status::unavailable("the watch's endpoint does not respond"));
             }
         };
-        match message {
-            Some(message) => decode(message?),
-            None => Err(Status::unavailable("the watch ended")),
-        }
+        let message = message.unwrap_or_else(|| Err(Status::unavailable("the watch ended")))?;
+        self.endpoint.verify_response(&message)?;
+        decode(message)
     }
 }
 
@@ -636,10 +682,6 @@ fn open_ended_body(message: &impl Message) -> (Body, oneshot::Sender<()>) {
     let (keep_open, dropped) = oneshot::channel();
     let until_closed = stream::once(dropped).filter_map(|_| std::future::ready(None));
     (streamed(first.chain(until_closed)), keep_open)
-}
-
-fn decode<M: Message + Default>(message: Bytes) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 #[cfg(test)]

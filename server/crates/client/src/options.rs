@@ -1,10 +1,12 @@
 //! Connection options.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use metastore_network::tls::ClientTls;
 
 use crate::credentials::Credentials;
+use crate::verifier::Verifier;
 
 /// Options for connecting to a cluster.
 #[derive(Clone)]
@@ -30,6 +32,8 @@ pub struct DialOptions {
     pub failover_timeout: Option<Duration>,
     /// Whether to balance requests round robin. Otherwise the first responsive endpoint gets all of them.
     pub round_robin: bool,
+    /// Restricts the client to one cluster. `None`: every endpoint is trusted.
+    pub verifier: Option<Arc<dyn Verifier>>,
 }
 
 impl Default for DialOptions {
@@ -46,6 +50,7 @@ impl Default for DialOptions {
             receive_bytes_max: i32::MAX as usize,
             failover_timeout: None,
             round_robin: true,
+            verifier: None,
         }
     }
 }

@@ -31,12 +31,15 @@ use tokio::sync::watch;
 
 pub use self::direct_writers::DirectWrite;
 use self::direct_writers::DirectWriteDetector;
-pub use self::stall::Stall;
 use self::stall::StallDetector;
+pub use self::stall::{EndpointProblem, Stall};
 use crate::Keyspace;
 
 /// The key of the persisted mirror state in the `meta` table.
 const MIRROR_ROW: &[u8] = b"server/following";
+/// Precedes a member's [`EndpointProblem`] in `Status.errors`. Peers match on this text, so it must
+/// not change between versions.
+pub const ENDPOINT_PROBLEM_PREFIX: &str = "mirror endpoints: ";
 
 /// The initial `meta` row of a newly seeded mirror. `term` is the source cluster's Raft term.
 pub fn initial_row(term: u64) -> (Bytes, Bytes) {
@@ -110,6 +113,10 @@ impl MirrorTracker {
         self.record.store(Arc::new(record));
         self.is_mirroring.store(is_mirroring, Ordering::Release);
         self.is_authoritative.store(is_authoritative, Ordering::Release);
+        if !is_mirroring {
+            // A rollback leads to another source.
+            self.stall_detector.record_endpoint_check(None);
+        }
         self.check_for_stall();
         self.changed.send_replace(());
     }
@@ -123,6 +130,17 @@ impl MirrorTracker {
     pub fn check_for_stall(&self) {
         let record = self.record.load();
         self.stall_detector.evaluate(record.as_ref().as_ref(), std::time::Instant::now());
+    }
+
+    /// Records the result of a check of this member's `--mirror-endpoints`.
+    pub fn set_endpoint_problem(&self, problem: Option<EndpointProblem>) {
+        self.stall_detector.record_endpoint_check(Some(problem.map_or(Ok(()), Err)));
+        self.check_for_stall();
+    }
+
+    /// What is wrong with this member's `--mirror-endpoints`. `None` unless it is mirroring.
+    pub fn endpoint_problem(&self) -> Option<EndpointProblem> {
+        self.is_mirroring().then(|| self.stall_detector.endpoint_problem()).flatten()
     }
 
     /// Subscribes to leadership transfer requests from members that can reach the source.
@@ -350,6 +368,14 @@ pub(crate) fn is_handled_by_source(request: &Request) -> bool {
 }
 
 impl Keyspace {
+    /// The cluster id of the current or the former source. A mirror adopts its first source's id.
+    pub fn source_cluster_id(&self) -> u64 {
+        match &**self.state.mirror.record.load() {
+            Some(record) if record.source_cluster_id != 0 => record.source_cluster_id,
+            _ => self.cluster_id(),
+        }
+    }
+
     /// Waits until the mirror is keeping up or this cluster is authoritative. A forwarded write completes only once it
     /// has been mirrored back from the source, which a stall prevents.
     ///

@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use metastore_keyspace::alarms;
+use metastore_keyspace::mirror::ENDPOINT_PROBLEM_PREFIX;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{DowngradeInfo, StatusResponse};
 use metastore_proto::{MemberId, RequestError, version};
@@ -34,6 +35,9 @@ impl Member {
         errors.extend(self.health.problem());
         let stall = keyspace.mirror().stall();
         errors.extend(stall.map(|stall| stall.to_string()));
+        if let Some(problem) = keyspace.mirror().endpoint_problem() {
+            errors.push(format!("{ENDPOINT_PROBLEM_PREFIX}{}", problem.reason));
+        }
         if keyspace.space().disk_is_low.load(Ordering::Relaxed) {
             errors.push(DISK_IS_LOW.to_owned());
         }

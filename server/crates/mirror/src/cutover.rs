@@ -40,7 +40,7 @@ const FAULT_TOLERANT_VOTERS_MIN: usize = 3;
 pub struct CutoverOptions {
     /// The cutover is aborted if it pauses writes for longer than this.
     pub max_pause: Duration,
-    /// Proceed even if the source is unreachable. Writes that have not been mirrored are lost.
+    /// Proceed without the source, which must not respond at all. Writes that have not been mirrored are lost.
     pub accepts_data_loss: bool,
     /// Proceed even if some clients still write directly to the source. Their writes will fail after the cutover.
     pub accepts_direct_writers: bool,
@@ -103,7 +103,7 @@ impl Mirror {
         if self.keyspace.mirror().stage() != Some(Stage::Mirroring) {
             return vec![self.describe_authority()];
         }
-        let mut blockers = Vec::new();
+        let mut blockers = self.lasting_endpoint_problems().await;
         let space = self.keyspace.space();
         let mut quotas = self.peer_quotas().await;
         quotas.push((space.used_bytes(), space.quota_bytes()));
@@ -117,7 +117,9 @@ impl Mirror {
         match self.call_alarm(AlarmAction::Get, 0, AlarmType::None).await {
             Ok(response) if response.alarms.is_empty() => {}
             Ok(_) => blockers.push("the source cluster has an alarm".to_owned()),
-            Err(error) => blockers.push(format!("the source cluster is not responding: {error}")),
+            Err(error) => {
+                blockers.push(format!("cannot list the source cluster's alarms: {error}"))
+            }
         }
         if !self.keyspace.alarms().list(0).is_empty() {
             blockers.push("this cluster has an alarm".to_owned());
@@ -214,7 +216,7 @@ impl Mirror {
     /// Compares the full history of both clusters, up to the latest local revision.
     async fn compare_hashes(&self) -> Result<(), ComparisonError> {
         let endpoint = self.source.least_loaded_endpoint().await;
-        if self.source.endpoint_count() > 1 {
+        if self.source.endpoints().len() > 1 {
             let announced = self.announce_busy_endpoint(&endpoint).await;
             announced.map_err(|error| comparison_error(&error))?;
             // Hashing will keep this source endpoint busy. Give all members time to switch to the other endpoints.
@@ -283,9 +285,13 @@ impl Mirror {
         // An earlier cutover may still be running, even if its client has disconnected.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         if options.accepts_data_loss {
-            if self.source_revision().await > 0 {
-                let reason = "the source cluster is reachable and would still accept writes: cut over without --accept-data-loss, or stop it first";
-                return Err(CutoverError::Rejected(reason.to_owned()));
+            let signs = self.signs_of_a_running_source().await;
+            if !signs.is_empty() {
+                return Err(CutoverError::Rejected(format!(
+                    "the source cluster is reachable and may still accept writes ({}): cut over \
+                     without --accept-data-loss, or first stop whatever listens at --mirror-endpoints",
+                    signs.join("; ")
+                )));
             }
         } else {
             let blockers = self.blockers(options.accepts_direct_writers).await;

@@ -16,10 +16,11 @@ use metastore_grpc::rpc;
 use metastore_keyspace::CommandOutput;
 use metastore_keyspace::auth::Credentials;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::alarm_request::AlarmAction;
 use metastore_proto::etcdserverpb::{
-    AuthStatusRequest, AuthStatusResponse, LeaseGrantRequest, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest,
-    RangeResponse, StatusRequest, StatusResponse, WatchResponse,
+    AlarmType, AuthStatusRequest, AuthStatusResponse, LeaseGrantRequest, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest,
+    MemberListResponse, RangeRequest, RangeResponse, StatusRequest, StatusResponse, WatchResponse,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::mirror_state::Stage;
@@ -27,7 +28,7 @@ use metastore_proto::internal::user_table::Row;
 use metastore_proto::internal::{MirrorBatch, MirrorHealth, UserTable};
 use metastore_proto::mvccpb::Event;
 use metastore_proto::{COMMAND_BYTES_MAX, LeaseId, RequestError};
-use metastore_store::{MirrorError, ReadError, StoredEvent};
+use metastore_store::{MirrorError, StoredEvent};
 use metastore_telemetry::metrics::METRICS;
 use prost::Message;
 use tokio::sync::mpsc;
@@ -35,6 +36,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
+use crate::identity::{OTHER_HISTORY, last_changes};
 use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Delay before mirroring restarts after an error.
@@ -54,8 +56,6 @@ const LAG_MAX: Duration = Duration::from_secs(2);
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// How many times [`WATCH_IDLE_TIMEOUT`] may double.
 const IDLE_TIMEOUT_DOUBLINGS_MAX: u32 = 5;
-/// How many recent revisions are searched for a put to compare with the source.
-const COMPARED_REVISIONS: i64 = 100;
 /// Tells the administrator how to replace a permanently stalled mirror.
 const RESEED_HINT: &str = "move all clients to the source cluster, delete the data directories of this one, and start \
     its first member again";
@@ -74,9 +74,6 @@ pub(crate) enum IngestError {
     /// The watch failed.
     #[error("the watch on the source cluster failed: {0}")]
     Watch(Status),
-    /// The configured endpoints belong to a different cluster.
-    #[error("--mirror-endpoints point to a different cluster than the source: {0}")]
-    WrongCluster(String),
     /// The mirror can never resume.
     #[error("{0}; {hint}", hint = RESEED_HINT)]
     Permanent(String),
@@ -213,14 +210,9 @@ impl Mirror {
         if let Some(stall) = stall.filter(|stall| stall.is_permanent) {
             return Err(IngestError::Rejected(stall.reason));
         }
-        let status: StatusResponse =
-            self.source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
-        if status.is_mirroring {
-            return Err(IngestError::WrongCluster(
-                "the cluster at these endpoints is itself a mirror".to_owned(),
-            ));
+        if let Err(error) = self.check_source().await {
+            return Err(self.permanent_if_restored(error).await);
         }
-        self.check_source().await?;
         self.check_history().await?;
         let revision = self.keyspace.reader().revision();
         let (sender, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
@@ -257,6 +249,7 @@ impl Mirror {
         loop {
             let responses_received = self.responses_received.load(Ordering::Relaxed);
             let source_revision = self.check_source().await?;
+            let lost_authority = self.lost_authority().await?;
             METRICS.mirror_source_revision.set(source_revision);
             let mirrored = self.keyspace.mirror().wait_for_revision(source_revision);
             let is_caught_up = tokio::time::timeout(LAG_MAX, mirrored).await.is_ok();
@@ -270,8 +263,8 @@ impl Mirror {
                     Status::unavailable("no events received although the source has changes");
                 return Err(IngestError::Watch(status));
             }
-            let problem = if is_caught_up { "" } else { "the mirror is behind the source" };
-            self.report_health(problem.to_owned(), false).await?;
+            let lag = if is_caught_up { "" } else { "the mirror is behind the source" };
+            self.report_health(lost_authority.unwrap_or(lag).to_owned(), false).await?;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -283,7 +276,11 @@ impl Mirror {
         let mut tick_count = 0;
         loop {
             ticks.tick().await;
-            self.sync_compactions().await?;
+            match self.sync_compactions().await {
+                // The response may be queued behind large events, which a new watch would resend.
+                Err(IngestError::Request(RequestError::Etcd(EtcdError::Timeout))) => {}
+                result => result?,
+            }
             self.sync_auth().await?;
             if self.keyspace.mirror().stage() == Some(Stage::CuttingOver) {
                 self.abort_orphaned_cutover().await?;
@@ -296,24 +293,10 @@ impl Mirror {
         }
     }
 
-    /// Verifies that the source is still the cluster this one was seeded from. Returns its latest revision.
+    /// Verifies that the source responds, and is not behind this cluster. Returns its latest revision.
     async fn check_source(&self) -> Result<i64, IngestError> {
         let local_revision = self.keyspace.reader().revision();
         let header = self.source.header().await?;
-        let record = self.keyspace.mirror().record();
-        let expected = match record.map_or(0, |record| record.source_cluster_id) {
-            0 => self.keyspace.cluster_id(),
-            id => id,
-        };
-        if header.cluster_id != expected {
-            return Err(IngestError::WrongCluster(format!(
-                "its id is {:x}, not {expected:x}; if the source was restored from a backup, {RESEED_HINT}",
-                header.cluster_id
-            )));
-        }
-        if header.member_id == self.keyspace.replication().member_id.0 {
-            return Err(IngestError::WrongCluster("they point to this cluster".to_owned()));
-        }
         if header.revision < local_revision {
             return Err(source_restored_error(&format!(
                 "its revision went back from {local_revision} to {}",
@@ -323,19 +306,51 @@ impl Mirror {
         Ok(header.revision)
     }
 
+    /// Makes the error permanent if every endpoint has the source's id, but another history. One
+    /// such endpoint among others may be a mistake in the flags.
+    async fn permanent_if_restored(&self, error: IngestError) -> IngestError {
+        if !error.to_string().contains(OTHER_HISTORY) {
+            return error;
+        }
+
+        let wrong_endpoints = self.source.check_endpoints().await.wrong_endpoints;
+        let is_restored = wrong_endpoints.len() == self.source.endpoints().len()
+            && wrong_endpoints.iter().all(|reason| reason.contains(OTHER_HISTORY));
+        if is_restored { IngestError::Permanent(wrong_endpoints.join("; ")) } else { error }
+    }
+
+    /// Why the source no longer has the newest data, although it responds.
+    async fn lost_authority(&self) -> Result<Option<&'static str>, RequestError> {
+        let status: StatusResponse =
+            self.source.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
+        if status.is_mirroring {
+            return Ok(Some("the source cluster has become a mirror itself"));
+        }
+        // Listing the alarms costs etcd a log entry, so look at the status first.
+        if !status.errors.iter().any(|error| error.contains(AlarmType::Corrupt.as_str_name())) {
+            return Ok(None);
+        }
+
+        // A cutover's alarm has the id of the cutover. etcd's own have a member's id, or 0.
+        let alarms = self.call_alarm(AlarmAction::Get, 0, AlarmType::Corrupt).await?.alarms;
+        let list: MemberListResponse =
+            self.source.invoke(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
+        let own_cutover = self.keyspace.mirror().record().unwrap_or_default().cutover_id;
+        let known_ids: HashSet<u64> =
+            list.members.iter().map(|member| member.id).chain([0, own_cutover]).collect();
+        let is_fenced = alarms.iter().any(|alarm| !known_ids.contains(&alarm.member_id));
+        Ok(is_fenced.then_some("another cluster has cut over from the source, and fenced it"))
+    }
+
     /// Verifies that the source has this cluster's latest changes. Comparing revisions is not enough: after a restore
     /// from a backup, new writes may have taken the source past this cluster's revision.
     async fn check_history(&self) -> Result<(), IngestError> {
         let newest = self.keyspace.reader().revision();
-        for change in self.last_changes(newest).map_err(RequestError::from)? {
+        for change in last_changes(&self.keyspace.reader(), newest).map_err(RequestError::from)? {
             let revision = change.revision.main;
-            let expected = (!change.tombstone).then_some(&change.key_value);
-            let request = RangeRequest { key: change.key, revision, ..RangeRequest::default() };
-            let response: Result<RangeResponse, _> =
-                self.source.invoke(&rpc::RANGE, &request).await;
-            match response {
-                Ok(response) if response.kvs.first() == expected => {}
-                Ok(_) => {
+            match self.source_has_change(change).await {
+                Ok(true) => {}
+                Ok(false) => {
                     return Err(source_restored_error(&format!(
                         "it has a different change at revision {revision}"
                     )));
@@ -351,28 +366,15 @@ impl Mirror {
         Ok(())
     }
 
-    /// Returns the latest change. If it is a tombstone, also returns the latest put, because the deleted key
-    /// could be absent from a diverged source too.
-    fn last_changes(&self, newest: i64) -> Result<Vec<StoredEvent>, ReadError> {
-        let reader = self.keyspace.reader();
-        let oldest = reader.compact_revision().max(newest - COMPARED_REVISIONS);
-        let mut changes = Vec::new();
-        for revision in (oldest..=newest).rev() {
-            let scan = reader.events(revision, revision, usize::MAX, &|_| true, false)?;
-            let events = scan.batches.into_iter().flat_map(|batch| batch.events);
-            // If a key changed twice in this revision, only its final state can be read.
-            let mut keys = HashSet::new();
-            for event in events.rev().filter(|event| keys.insert(event.key.clone())) {
-                if !event.tombstone {
-                    changes.push(event);
-                    return Ok(changes);
-                }
-                if changes.is_empty() {
-                    changes.push(event);
-                }
-            }
-        }
-        Ok(changes)
+    /// Whether the source has the same change at the same revision.
+    pub(crate) async fn source_has_change(
+        &self,
+        change: StoredEvent,
+    ) -> Result<bool, RequestError> {
+        let (key, revision) = (change.key, change.revision.main);
+        let request = RangeRequest { key, revision, ..RangeRequest::default() };
+        let response: RangeResponse = self.source.invoke(&rpc::RANGE, &request).await?;
+        Ok(response.kvs.first() == (!change.tombstone).then_some(&change.key_value))
     }
 
     /// Proposes the events of a response, batched with those queued behind it.

@@ -4,6 +4,7 @@
 //! seed      on first start, imports a snapshot of the source into the first member's store
 //! ingest    the leader watches all keys on the source and proposes the changes
 //! source    client writes are forwarded to the source and come back through `ingest`
+//! identity  every member verifies that a connection leads to the source before it uses it
 //! cutover   fences the source, mirrors its last revision, and makes this cluster authoritative
 //! rollback  copies missing changes to a new etcd, makes it authoritative, and mirrors it
 //! ```
@@ -12,6 +13,8 @@
 //! MetaStore.
 
 mod cutover;
+mod endpoints;
+mod identity;
 mod ingest;
 mod rollback;
 mod seed;
@@ -36,8 +39,6 @@ const LEASE_CONCURRENCY: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a member reports the writes it has forwarded.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a member checks its connections to the source.
-const CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The mirroring tasks of one member.
 ///
@@ -77,6 +78,7 @@ impl Mirror {
         source: Arc<SourceCluster>,
         directory: PathBuf,
     ) -> Arc<Self> {
+        source.restrict_to_source_of(&keyspace);
         keyspace.set_source(Arc::clone(&source) as _);
         // Remove a snapshot file left behind by a killed process.
         drop(SnapshotFile::in_directory(&directory));
@@ -95,19 +97,8 @@ impl Mirror {
         tokio::spawn(Arc::clone(&mirror).run());
         tokio::spawn(Arc::clone(&mirror).report_forwarded());
         tokio::spawn(Arc::clone(&mirror).check_for_stall());
-        tokio::spawn(Arc::clone(&mirror).maintain_connections());
+        tokio::spawn(Arc::clone(&mirror).check_endpoints());
         mirror
-    }
-
-    /// Keeps a connection to every source endpoint, so that a leader change or a failover needs no new connection.
-    async fn maintain_connections(self: Arc<Self>) {
-        loop {
-            self.keyspace.mirror().wait_until_mirroring().await;
-            self.source.connect_all().await;
-            if !self.keyspace.replication().sleep(CONNECT_INTERVAL).await {
-                return;
-            }
-        }
     }
 
     async fn check_for_stall(self: Arc<Self>) {
@@ -138,10 +129,9 @@ impl Mirror {
         }
     }
 
-    /// The source's latest revision, or 0 if it is not responding.
-    pub async fn source_revision(&self) -> i64 {
-        let header = self.source.header().await;
-        header.map_or(0, |header| header.revision)
+    /// The client for the source.
+    pub fn source(&self) -> &SourceCluster {
+        &self.source
     }
 
     /// The revision up to which this member last verified that both histories match, and when.

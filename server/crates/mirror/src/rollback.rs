@@ -22,7 +22,7 @@ use metastore_proto::etcdserverpb::{
     AlarmType, CompactionRequest, CompactionResponse, Compare, DeleteRangeRequest,
     LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest, LeaseLeasesResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutRequest, RequestOp, StatusRequest, StatusResponse, TxnRequest, TxnResponse,
+    PutRequest, RequestOp, TxnRequest, TxnResponse,
 };
 use metastore_proto::internal::CutoverStep;
 use metastore_proto::internal::cutover_step::Step;
@@ -31,6 +31,7 @@ use metastore_store::RevisionEvents;
 use parking_lot::Mutex;
 
 use crate::cutover::{CutoverError, CutoverResult, new_cutover_id};
+use crate::identity::last_changes;
 use crate::ingest::IngestError;
 use crate::source::{CALL_TIMEOUT, NO_TIMEOUT};
 use crate::{LEASE_CONCURRENCY, Mirror};
@@ -74,6 +75,7 @@ impl Mirror {
         // An earlier rollback may still be running, even if its client has disconnected.
         let _guard = self.cutover_lock.try_lock().map_err(|_| CutoverError::InProgress)?;
         let not_started = |error: IngestError| CutoverError::Rejected(error.to_string());
+        let _pinned = self.source.pin().await.map_err(|error| not_started(error.into()))?;
         let mut replay = Replay::begin(self).await.map_err(not_started)?;
         let leases = Arc::clone(&replay.leases);
         let rollback = async {
@@ -128,11 +130,7 @@ impl<'a> Replay<'a> {
     /// Runs the preflight checks on the target.
     async fn begin(mirror: &'a Mirror) -> Result<Self, IngestError> {
         let target = &mirror.source;
-        let status: StatusResponse = target.invoke(&rpc::STATUS, &StatusRequest::default()).await?;
         let header = target.header().await?;
-        if status.is_mirroring || header.member_id == mirror.keyspace.replication().member_id.0 {
-            return Err(rejected("--mirror-endpoints point to this cluster itself"));
-        }
         let alarms = mirror.call_alarm(AlarmAction::Get, 0, AlarmType::None).await?;
         if !alarms.alarms.is_empty() {
             let reason =
@@ -147,8 +145,37 @@ impl<'a> Replay<'a> {
             revision: header.revision,
             leases: Arc::new(Mutex::new(leases.leases.iter().map(|lease| lease.id).collect())),
         };
+        replay.check_history().await?;
         replay.check_auth().await?;
         Ok(replay)
+    }
+
+    /// Verifies that the target was restored from a snapshot of this cluster, before anything is
+    /// written to it. The full comparison is only possible after the replay.
+    async fn check_history(&self) -> Result<(), IngestError> {
+        let (reader, revision) = (self.mirror.keyspace.reader(), self.revision);
+        if revision > reader.revision() {
+            return Err(rejected(format!(
+                "the rollback target is at revision {revision}, ahead of this cluster ({}): it was written to, or restored from the wrong snapshot",
+                reader.revision()
+            )));
+        }
+
+        for change in last_changes(&reader, revision).map_err(RequestError::from)? {
+            let compared = change.revision.main;
+            match self.mirror.source_has_change(change).await {
+                Ok(true) => {}
+                Ok(false) => {
+                    return Err(rejected(format!(
+                        "the rollback target has a different change at revision {compared}: it was not restored from a \
+                         snapshot of this cluster, it was written to, or leases expired there"
+                    )));
+                }
+                Err(RequestError::Etcd(EtcdError::Compacted)) if compared < revision => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(())
     }
 
     async fn check_auth(&self) -> Result<(), IngestError> {
@@ -193,12 +220,6 @@ impl<'a> Replay<'a> {
         }
         let reader = self.mirror.keyspace.reader();
         let (from, newest) = (self.revision + 1, reader.revision());
-        if from > newest + 1 {
-            return Err(rejected(format!(
-                "the rollback target is at revision {}, ahead of this cluster ({newest}): it was written to, or restored from the wrong snapshot",
-                self.revision
-            )));
-        }
         let read = tokio::task::spawn_blocking(move || {
             reader.events(from, newest, READ_BYTES, &|_| true, false)
         });

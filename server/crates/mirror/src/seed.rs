@@ -76,6 +76,7 @@ pub struct Seed<'a> {
 /// transient.
 pub async fn seed(source: &SourceCluster, seed: Seed<'_>) -> Result<(), SeedError> {
     let started = Instant::now();
+    let _pinned = source.pin().await?;
     let header = source.header().await?;
     tracing::info!(
         "cluster-id" = format!("{:x}", header.cluster_id),

@@ -11,12 +11,14 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared};
 use http::HeaderMap;
-use metastore_client::{Cluster, ClusterWatch, is_unsent};
+use metastore_client::{
+    Cluster, ClusterWatch, DialError, DialOptions, is_unsent, wrong_cluster_reason,
+};
 use metastore_grpc::in_process::{Responses, one_message};
 use metastore_grpc::{ResponseBody, Rpc, rpc};
-use metastore_keyspace::CommandOutput;
 use metastore_keyspace::auth::AuthApplied;
 use metastore_keyspace::authority::{Source, source_requests};
+use metastore_keyspace::{CommandOutput, Keyspace};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     AlarmResponse, AuthEnableResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
@@ -35,6 +37,8 @@ use rand::distr::{Alphanumeric, SampleString};
 use tokio::io::AsyncWriteExt;
 use tonic::Status;
 
+use crate::identity::{PinnedCluster, SourceIdentity};
+
 /// A nonexistent key, which is read only to get the response header.
 const MISSING_KEY: &[u8] = b"\0metastore/mirror";
 /// Length of a new user's placeholder password. etcd's UserAdd accepts no password hash, so a second request sets the
@@ -46,16 +50,38 @@ pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 pub(crate) const NO_TIMEOUT: Duration = Duration::MAX;
 /// Timeout for asking a source member whether it is the leader.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for checking an endpoint.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for a watch on a compacted revision to be cancelled. etcd checks every 100 ms.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The cluster being mirrored.
+/// The cluster being mirrored. No request is sent to a server of another cluster.
 pub struct SourceCluster {
     cluster: Cluster,
+    identity: Arc<SourceIdentity>,
+    endpoints: Vec<String>,
     next_revision_request: Mutex<Option<RevisionRequest>>,
     /// Allows only one [`RevisionRequest`] in flight.
     request_lock: tokio::sync::Mutex<()>,
     weak_self: std::sync::Weak<Self>,
+}
+
+/// The result of checking all endpoints.
+#[derive(Default)]
+pub(crate) struct EndpointCheck {
+    /// Whether any endpoint has responded as a member of the source.
+    pub(crate) has_usable_endpoint: bool,
+    /// For each endpoint that belongs to another cluster, how that is known.
+    pub(crate) wrong_endpoints: Vec<String>,
+    /// The errors of the remaining endpoints.
+    pub(crate) errors: Vec<String>,
+}
+
+impl EndpointCheck {
+    pub(crate) fn wrong_cluster_error(&self) -> Option<RequestError> {
+        let reasons = &self.wrong_endpoints;
+        (!reasons.is_empty()).then(|| wrong_cluster_error(&reasons.join("; ")))
+    }
 }
 
 /// A temporary file with a snapshot of the source. Removed on drop.
@@ -86,13 +112,42 @@ type RevisionRequest = Shared<BoxFuture<'static, Result<i64, EtcdError>>>;
 impl SourceCluster {
     /// Connects lazily. If the source has authentication enabled, the configured user or client certificate must have
     /// the root role.
-    pub fn new(cluster: Cluster) -> Arc<Self> {
-        Arc::new_cyclic(|weak_self| Self {
+    ///
+    /// # Errors
+    /// A [`DialError`] if an endpoint is invalid. Fix the configuration.
+    pub fn new(endpoints: &[String], options: DialOptions) -> Result<Arc<Self>, DialError> {
+        let identity = Arc::new(SourceIdentity::default());
+        let options = DialOptions { verifier: Some(Arc::clone(&identity) as _), ..options };
+        let cluster = Cluster::new(endpoints, options)?;
+        Ok(Arc::new_cyclic(|weak_self| Self {
             cluster,
+            identity,
+            endpoints: endpoints.to_vec(),
             next_revision_request: Mutex::default(),
             request_lock: tokio::sync::Mutex::default(),
             weak_self: weak_self.clone(),
-        })
+        }))
+    }
+
+    /// Restricts the client to the source that this keyspace mirrors.
+    pub fn restrict_to_source_of(&self, keyspace: &Arc<Keyspace>) {
+        self.identity.keyspace.get_or_init(|| Arc::downgrade(keyspace));
+    }
+
+    /// Restricts the client to the cluster that is at the endpoints now, and will become the
+    /// source. Fails if they belong to several clusters.
+    pub(crate) async fn pin(&self) -> Result<PinnedCluster<'_>, RequestError> {
+        let cluster_id = self.header().await?.cluster_id;
+        let pinned = self.identity.pin(cluster_id);
+
+        let wrong_endpoints = self.check_endpoints().await.wrong_endpoints;
+        if wrong_endpoints.is_empty() {
+            return Ok(pinned);
+        }
+        Err(RequestError::Unknown(format!(
+            "--mirror-endpoints must all belong to one other cluster: {}",
+            wrong_endpoints.join("; ")
+        )))
     }
 
     /// Makes a unary call.
@@ -145,14 +200,30 @@ impl SourceCluster {
         endpoints.into_iter().next().unwrap_or_default()
     }
 
-    /// Connects to every endpoint whose connection is missing or lost.
-    pub(crate) async fn connect_all(&self) {
-        self.cluster.connect_all().await;
+    /// Checks every endpoint, and reopens its connection if that is lost.
+    pub(crate) async fn check_endpoints(&self) -> EndpointCheck {
+        let mut check = EndpointCheck::default();
+        for (endpoint, result) in self.cluster.check_endpoints(CHECK_TIMEOUT).await {
+            let Err(status) = result else {
+                check.has_usable_endpoint = true;
+                continue;
+            };
+            match wrong_cluster_reason(&status) {
+                Some(reason) => check.wrong_endpoints.push(reason.to_owned()),
+                None => check.errors.push(format!("{endpoint}: {}", status.message())),
+            }
+        }
+        check
     }
 
-    /// The number of endpoints.
-    pub fn endpoint_count(&self) -> usize {
-        self.cluster.endpoint_count()
+    /// Describes each endpoint from which anything comes back, even an error.
+    pub(crate) async fn responding_endpoints(&self) -> Vec<String> {
+        self.cluster.responding_endpoints().await
+    }
+
+    /// The endpoints as configured.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
     }
 
     /// Makes later calls try this endpoint last. An empty string restores round robin.
@@ -178,7 +249,8 @@ impl SourceCluster {
             RangeRequest { key: Bytes::from_static(MISSING_KEY), ..RangeRequest::default() };
         let response = self.invoke_at(endpoint, CALL_TIMEOUT, &rpc::RANGE, &request);
         let response: RangeResponse = response.await?;
-        Ok(response.header.unwrap_or_default())
+        let no_header = || RequestError::Unknown("the source's response has no header".to_owned());
+        response.header.ok_or_else(no_header)
     }
 
     /// Watches all keys, starting at this revision.
@@ -235,10 +307,7 @@ impl SourceCluster {
                 }
             }
         };
-        match tokio::time::timeout(CANCEL_TIMEOUT, cancelled).await {
-            Ok(revision) => revision,
-            Err(_) => Ok(None),
-        }
+        tokio::time::timeout(CANCEL_TIMEOUT, cancelled).await.map_err(|_| EtcdError::Timeout)?
     }
 
     /// Downloads a snapshot into this directory.
@@ -449,8 +518,17 @@ fn header_revision(header: Option<&ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
+fn wrong_cluster_error(reason: &str) -> RequestError {
+    RequestError::Unavailable(format!(
+        "--mirror-endpoints point to a different cluster than the source: {reason}"
+    ))
+}
+
 /// Converts the source's error into the one that the client sees.
 fn to_request_error(status: &Status) -> RequestError {
+    if let Some(reason) = wrong_cluster_reason(status) {
+        return wrong_cluster_error(reason);
+    }
     match EtcdError::from_text(status.message()) {
         // Clients must not mistake this for a rejection of their own password.
         Some(EtcdError::AuthFailed) => RequestError::Unknown(format!(

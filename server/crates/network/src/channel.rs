@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, Shared};
@@ -30,7 +31,15 @@ pub enum ChannelError {
 /// How long a caller waits for a new connection before trying another server. Connecting continues in the background.
 const FAILOVER_DELAY: Duration = Duration::from_millis(250);
 
-type ConnectResult = Result<Channel, ChannelError>;
+type ConnectResult = Result<OpenChannel, ChannelError>;
+
+/// One established connection. It never reconnects, so all its requests reach the same server.
+#[derive(Clone, Debug)]
+pub struct OpenChannel {
+    channel: Channel,
+    /// Unique within this process.
+    pub id: u64,
+}
 
 /// A lazily opened connection that reconnects after it is lost.
 ///
@@ -70,7 +79,7 @@ impl Connection {
     /// # Errors
     /// [`ChannelError::Transport`], or [`ChannelError::Timeout`] if the attempt is still in progress. Try another
     /// server.
-    pub async fn open(&self) -> Result<Channel, ChannelError> {
+    pub async fn open(&self) -> Result<OpenChannel, ChannelError> {
         let latest_attempt = {
             let mut latest_attempt = self.latest_attempt.lock();
             match &*latest_attempt {
@@ -94,7 +103,20 @@ impl Connection {
     /// # Errors
     /// A [`ChannelError`] if the connection fails. If the request body was consumed, the request may have taken effect.
     pub async fn send(&self, request: Request<Body>) -> Result<Response<Body>, ChannelError> {
-        let mut channel = self.open().await?;
+        let channel = self.open().await?;
+        self.send_on(&channel, request).await
+    }
+
+    /// Like [`Self::send`], on a channel that [`Self::open`] has returned.
+    ///
+    /// # Errors
+    /// A [`ChannelError`] if that channel is lost, even if a new one has been opened since.
+    pub async fn send_on(
+        &self,
+        channel: &OpenChannel,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, ChannelError> {
+        let mut channel = channel.channel.clone();
         let response = async { channel.ready().await?.call(request).await };
         response.await.map_err(|error| {
             if is_disconnected(&error) {
@@ -106,7 +128,9 @@ impl Connection {
 }
 
 /// Starts HTTP/2 on a stream and waits for the server's first frame.
-async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<Channel> {
+async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<OpenChannel> {
+    static NEXT_ID: AtomicU64 = AtomicU64::new(0);
+
     let (first_frame_sender, first_frame) = oneshot::channel();
     let mut first_frame_sender = Some(first_frame_sender);
     let stream = InspectReader::new(stream, move |bytes: &[u8]| {
@@ -124,7 +148,7 @@ async fn open(transport: &Endpoint, stream: BoxedStream) -> io::Result<Channel> 
     let channel = transport.connect_with_connector(connector).await;
     let channel = channel.map_err(io::Error::other)?;
     match first_frame.await {
-        Ok(()) => Ok(channel),
+        Ok(()) => Ok(OpenChannel { channel, id: NEXT_ID.fetch_add(1, Ordering::Relaxed) }),
         Err(_) => Err(io::ErrorKind::UnexpectedEof.into()),
     }
 }

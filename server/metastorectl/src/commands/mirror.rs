@@ -1,9 +1,12 @@
 //! The live migration commands: mirror status, cutover and rollback.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use metastore_proto::error_text::NO_MIRROR_SOURCE;
-use metastore_proto::v1::{CutoverRequest, MirrorStatusRequest, RollbackRequest};
+use metastore_proto::v1::{
+    CutoverRequest, MirrorStatusRequest, MirrorStatusResponse, RollbackRequest,
+};
 use metastore_proto::{etcdserverpb as pb, format_duration, mirror_stage};
 
 use super::{Command, Context, command};
@@ -36,7 +39,7 @@ pub(super) const COMMANDS: &[Command] = &[
             MAX_PAUSE_FLAG,
             boolean_flag(
                 "accept-data-loss",
-                "Use if the source cluster is lost: continue without the writes that were not mirrored",
+                "Use if the source cluster is lost: continue without the writes that were not mirrored. Rejected if the source responds, even with an error",
             ),
             boolean_flag(
                 "accept-direct-writers",
@@ -83,11 +86,21 @@ async fn status(context: Context) -> Result<(), Failure> {
         mirror_stage::AUTHORITATIVE => {
             format!("this cluster has cut over, after source revision {}", response.last_revision)
         }
+        stage if !response.source_error.is_empty() => format!(
+            "{stage}: at revision {revision}, the source cluster's revision is unknown: {}",
+            response.source_error
+        ),
         stage => format!(
             "{stage}: at revision {revision}, the source cluster is at {}",
             response.source_revision
         ),
     };
+    if response.source_cluster_id != 0 {
+        text += &format!("\nthe source is {}", describe_source(&response));
+    }
+    if response.has_rolled_back {
+        text += "\nthis cluster has rolled back to that source: an etcd that it mirrored before has stale data";
+    }
     if response.compared_revision > 0 {
         text += &format!(
             "\nboth clusters were equal up to revision {} when they were compared {} s ago",
@@ -106,6 +119,10 @@ async fn status(context: Context) -> Result<(), Failure> {
     let json = json::response(response.header.as_ref())
         .text("stage", &response.stage)
         .number("sourceRevision", response.source_revision)
+        .number("sourceClusterId", response.source_cluster_id)
+        .texts("sourceEndpoints", &response.source_endpoints)
+        .text("sourceError", &response.source_error)
+        .boolean("hasRolledBack", response.has_rolled_back)
         .number("lastRevision", response.last_revision)
         .number("comparedRevision", response.compared_revision)
         .number("comparedSecondsAgo", response.compared_seconds_ago)
@@ -115,6 +132,10 @@ async fn status(context: Context) -> Result<(), Failure> {
         .texts("blockers", &response.blockers)
         .end();
     context.printer.summary_or_json(&text, &response, json)
+}
+
+fn describe_source(status: &MirrorStatusResponse) -> String {
+    format!("cluster {:x} at {}", status.source_cluster_id, status.source_endpoints.join(","))
 }
 
 async fn cutover(context: Context) -> Result<(), Failure> {
@@ -157,12 +178,23 @@ async fn rollback(context: Context) -> Result<(), Failure> {
     }
     let mut cluster = client.cluster();
     let members = cluster.member_list(pb::MemberListRequest::default());
+    let (mut target_ids, mut targets) = (BTreeSet::new(), Vec::new());
     for member in client.with_timeout(members).await?.members {
         let url = member.client_ur_ls.first();
         let url =
             url.ok_or_else(|| Failure::error(format!("{} has no client URL", member.name)))?;
-        wait_for_rollback_target(&member.name, &context.client_for(url).await?).await?;
+        let status =
+            wait_for_rollback_target(&member.name, &context.client_for(url).await?).await?;
+        target_ids.insert(status.source_cluster_id);
+        targets.push(format!("{} has {}", member.name, describe_source(&status)));
     }
+    if target_ids.len() > 1 {
+        return Err(Failure::error(format!(
+            "the members' --mirror-endpoints point to different clusters: {}",
+            targets.join("; ")
+        )));
+    }
+
     let request = RollbackRequest { max_pause_milliseconds: max_pause_milliseconds(&context) };
     let response = client.mirror().rollback(request).await?.into_inner();
     let pause = format_pause(response.pause_microseconds);
@@ -179,13 +211,16 @@ async fn rollback(context: Context) -> Result<(), Failure> {
 
 /// Waits until a member can reach the etcd cluster to roll back to. After the rollback, the member needs that cluster
 /// to serve clients. Waiting lets the user start etcd just before the rollback, so that no leases expire in etcd.
-async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Failure> {
+async fn wait_for_rollback_target(
+    name: &str,
+    member: &Client,
+) -> Result<MirrorStatusResponse, Failure> {
     let mut has_warned = false;
     loop {
         let request = MirrorStatusRequest { check: true, ..MirrorStatusRequest::default() };
         let response = member.mirror().mirror_status(request).await?.into_inner();
         if response.source_revision > 0 {
-            return Ok(());
+            return Ok(response);
         }
         // Of the problems that block a cutover, only `NO_MIRROR_SOURCE` also blocks a rollback.
         if let Some(problem) =
@@ -195,8 +230,10 @@ async fn wait_for_rollback_target(name: &str, member: &Client) -> Result<(), Fai
         }
         if !std::mem::replace(&mut has_warned, true) {
             eprintln!(
-                "{name} gets no response from the cluster at --mirror-endpoints. Start that cluster now. If it \
-                is running, check --mirror-user and --mirror-cacert of {name}."
+                "{name} cannot read from {}: {}. Start that cluster now. If it is running, check \
+                 --mirror-user and --mirror-cacert of {name}.",
+                response.source_endpoints.join(","),
+                response.source_error
             );
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -17,6 +17,16 @@ use super::is_source_authoritative;
 const REPORT_TTL_MIN: Duration = Duration::from_secs(3);
 const REPORT_TTL_MAX: Duration = Duration::from_secs(10);
 const NO_REPORT: &str = "the leader has not recently confirmed that the mirror is keeping up";
+const NOT_CHECKED: &str = "the endpoints have not been checked yet";
+
+/// What is wrong with this member's `--mirror-endpoints`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EndpointProblem {
+    /// The reason.
+    pub reason: String,
+    /// The endpoints lead to another cluster and not to the source, so this member is stalled.
+    pub is_stall: bool,
+}
 
 /// Why the mirror is not keeping up with the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +53,8 @@ struct LeaderReport {
 pub(super) struct StallDetector {
     /// The leader's last report. An empty `problem` means that the mirror is keeping up.
     report: Mutex<Option<LeaderReport>>,
+    /// The result of this member's last check of its endpoints. `None` before the first check.
+    endpoint_check: Mutex<Option<Result<(), EndpointProblem>>>,
     stall: watch::Sender<Option<Stall>>,
 }
 
@@ -54,14 +66,27 @@ impl StallDetector {
         *report = Some(LeaderReport { at: now, valid_until: now + ttl, problem });
     }
 
+    pub(super) fn record_endpoint_check(&self, check: Option<Result<(), EndpointProblem>>) {
+        *self.endpoint_check.lock() = check;
+    }
+
+    pub(super) fn endpoint_problem(&self) -> Option<EndpointProblem> {
+        match self.endpoint_check.lock().clone() {
+            Some(check) => check.err(),
+            None => Some(EndpointProblem { reason: NOT_CHECKED.to_owned(), is_stall: false }),
+        }
+    }
+
     /// Decides whether the mirror is stalled. Call this periodically, and on each new mirror state or health report.
     pub(super) fn evaluate(&self, record: Option<&MirrorState>, now: Instant) {
         let detected = record.filter(|record| is_source_authoritative(record)).and_then(|record| {
             let is_permanent = !record.permanent_error.is_empty();
-            let reason = match &*self.report.lock() {
+            let wrong_source = self.endpoint_problem().filter(|problem| problem.is_stall);
+            let reason = match (wrong_source, &*self.report.lock()) {
                 _ if is_permanent => record.permanent_error.clone(),
-                Some(report) if !report.problem.is_empty() => report.problem.clone(),
-                Some(report) if now < report.valid_until => return None,
+                (Some(problem), _) => problem.reason,
+                (_, Some(report)) if !report.problem.is_empty() => report.problem.clone(),
+                (_, Some(report)) if now < report.valid_until => return None,
                 _ => NO_REPORT.to_owned(),
             };
             Some(Stall { reason, is_permanent })
