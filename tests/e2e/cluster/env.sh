@@ -128,6 +128,9 @@ ensure_store_certificates() {
 STORE_TLS_FLAGS=(--client-cert-auth --peer-client-cert-auth
   --{,peer-}trusted-ca-file="$PKI/store-ca.crt"
   --{,peer-}cert-file="$PKI/store.crt" --{,peer-}key-file="$PKI/store.key")
+# The other flags that kubeadm gives etcd.
+STORE_KUBEADM_FLAGS=(--snapshot-count=10000 --feature-gates=InitialCorruptCheck=true
+  --watch-progress-notify-interval=5s)
 
 # write_kubeconfig NAME SUBJECT [SAN]: writes $CLUSTER_DIR/NAME.kubeconfig, with a new certificate.
 write_kubeconfig() {

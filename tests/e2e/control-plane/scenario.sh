@@ -122,7 +122,7 @@ start_etcd() {
     "$etcd_bin/etcd" --name "etcd-$member" --data-dir "$work/etcd-$member" --listen-peer-urls "$(etcd_peer_url "$member")" \
         --initial-advertise-peer-urls "$(etcd_peer_url "$member")" --listen-client-urls "$extra_urls$(etcd_mirror_url "$member")" \
         --advertise-client-urls "$(etcd_mirror_url "$member")" --log-level warn --initial-cluster "$(comma_separated etcd_initial_cluster_entry)" \
-        "${member_tls[@]}" >>"$work/etcd-$member.log" 2>&1 &
+        "${member_tls[@]}" "${STORE_KUBEADM_FLAGS[@]}" >>"$work/etcd-$member.log" 2>&1 &
     echo $! >"$work/etcd-$member.pid"
     processes+=($!)
 }
@@ -279,7 +279,7 @@ cut_over() {
         [ "$member" = 1 ] || eventually "member $member is added" ctl member add "member-$member" --peer-urls "$(peer_url "$member")"
         start_member "$member" --initial-cluster-state "$([ "$member" = 1 ] && echo new || echo existing)" \
             --listen-client-urls "$(client_url "$member"),$(etcd_client_url "$member")" \
-            --mirror-endpoints "$(comma_separated etcd_mirror_url)" "${mirror_tls[@]}"
+            --mirror-endpoints "$(comma_separated etcd_mirror_url)" "${mirror_tls[@]}" "${STORE_KUBEADM_FLAGS[@]}"
         eventually "member $member serves" etcdctl "$(client_url "$member")" endpoint health
     done
     eventually "the mirror has caught up" ctl cutover --dry-run --accept-direct-writers
