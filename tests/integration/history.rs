@@ -22,6 +22,7 @@ use crate::support::{self, KillOnDrop};
 mod archiver;
 mod export;
 mod objects;
+mod pause;
 mod previous;
 mod safety;
 mod undo;
@@ -182,8 +183,11 @@ impl ArchiveFixture {
         let template = self.command(&[]);
         let variables = template.get_envs().filter_map(|(name, value)| Some((name, value?)));
         let mut bash = Command::new("bash");
-        bash.args(["-c", &format!("$0 {arguments} --yes --allow-delete=namespaces")])
-            .arg(template.get_program());
+        bash.args([
+            "-c",
+            &format!("$0 {arguments} --yes --controllers-stopped --allow-delete=namespaces"),
+        ])
+        .arg(template.get_program());
         run_command(bash.envs(variables)).unwrap();
     }
 

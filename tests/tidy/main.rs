@@ -83,6 +83,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("watch", "proto revision-model store"),
     ("lease", "proto"),
     ("auth", "proto store"),
+    ("undo-planner", "proto"),
     // Consensus: knows nothing about keys.
     ("raft-log", "proto"),
     ("consensus", "proto raft-log"),
@@ -125,7 +126,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
          watch tokens replication keyspace member",
     ),
     ("metastorectl", "proto revision-model network client ui-proxy"),
-    ("history", "proto revision-model network etcd-format object-stores client"),
+    ("history", "proto revision-model network etcd-format object-stores client undo-planner"),
     // The operator uses the server only through its API.
     ("operator-api", ""),
     ("operator-core", "proto operator-api"),
@@ -148,6 +149,7 @@ const DETERMINISTIC_CRATES: &[&str] = &[
     "metastore-watch",
     "metastore-lease",
     "metastore-auth",
+    "metastore-undo-planner",
     "metastore-operator-core",
     "metastore-operator-resources",
 ];

@@ -1,7 +1,8 @@
 //! Maps revisions to commit times. Without an archive, the times are estimated from timestamps in Kubernetes objects.
 
+use metastore_undo_planner::kubernetes::Registry;
+
 use crate::format::Event;
-use crate::kubernetes::Registry;
 use crate::text::{MINUTE_MS, format_time, now_ms};
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -37,8 +38,8 @@ impl RevisionClock {
             self.time_ms = None;
             return RevisionTime { revision, time_ms: archived_ms, is_estimate: false };
         }
-        // The API server writes one key per revision. A revision with several keys comes from another writer, such as
-        // `undo`, so the timestamps in its objects do not show when the revision was committed.
+        // The API server writes one key per revision. A revision with several keys comes from another writer,
+        // so the timestamps in its objects do not show when the revision was committed.
         if let [event] = events {
             self.time_ms = self.time_ms.max(self.newest_timestamp(event));
         }

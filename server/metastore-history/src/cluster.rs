@@ -17,6 +17,7 @@ use metastore_proto::etcdserverpb::{
     SnapshotRequest, TxnRequest, TxnResponse, WatchCreateRequest, WatchProgressRequest,
     WatchRequest, WatchResponse, request_op,
 };
+use metastore_proto::retry::is_member_unavailable;
 use metastore_proto::rpc::{self, Rpc};
 use metastore_proto::{EncodedKeyValue, KeyValue, WATCH_BATCH_EVENTS_KEY};
 use metastore_revision_model::{KeyRange, RangeEnd};
@@ -27,7 +28,6 @@ use tonic::metadata::MetadataValue;
 use tonic::{Request, Status, Streaming};
 
 use crate::format::{Event, History, Position, PrevKvBudget};
-use crate::kubernetes::{RANGE_ALLOCATIONS, Registry, reserve_node_ports};
 use crate::selection::{Selection, State, Subject, deep_copy, prefix_range};
 
 /// A call fails if the cluster sends nothing for this long.
@@ -42,8 +42,8 @@ const KEYS_PAGE_SIZE: i64 = 20_000;
 const VALUES_PAGE_SIZE: i64 = 1000;
 /// Above this many keys, a range scan replaces point reads.
 const POINT_READS_MAX: usize = 2000;
-/// Maximum attempts to update the node port allocation bitmap.
-const RESERVATION_ATTEMPTS_MAX: usize = 10;
+/// How many times a transaction is sent if its response is lost.
+const TXN_ATTEMPTS_MAX: usize = 5;
 /// Maximum number of concurrent point reads or lease lookups.
 pub const MAX_CONCURRENT_CALLS: usize = 16;
 
@@ -102,6 +102,11 @@ pub fn mod_revision_equals(key: Bytes, mod_revision: i64) -> Compare {
         target_union: Some(TargetUnion::ModRevision(mod_revision)),
         ..Compare::default()
     }
+}
+
+pub fn put(key: Bytes, value: Bytes, lease: i64) -> RequestOp {
+    let request = PutRequest { key, value, lease, ..PutRequest::default() };
+    RequestOp { request: Some(request_op::Request::RequestPut(request)) }
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> anyhow::Result<T> {
@@ -242,17 +247,6 @@ impl Cluster {
         Ok(state)
     }
 
-    /// Reads the current values of the selected keys. Retries once if a compaction interrupts the read.
-    pub async fn current_state(&self, selection: &Selection) -> anyhow::Result<State> {
-        let read = async || {
-            self.state(selection, self.header(&selection.probe_key()).await?.revision).await
-        };
-        match read().await {
-            Err(error) if is_revision_unavailable(&error) => read().await,
-            state => state,
-        }
-    }
-
     /// Returns the granted TTL of a lease in seconds, or `None` if the lease has expired.
     pub async fn lease_ttl(&self, id: i64) -> anyhow::Result<Option<i64>> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
@@ -260,37 +254,21 @@ impl Cluster {
         Ok((lease.ttl >= 0 && lease.granted_ttl > 0).then_some(lease.granted_ttl))
     }
 
-    /// Marks node ports as allocated in the API server's bitmap. Otherwise, the API server could assign them to another
-    /// Service before its repair loop next runs.
-    pub async fn reserve_node_ports(
-        &self,
-        registry: &Registry,
-        ports: &[u64],
-    ) -> anyhow::Result<()> {
-        for _ in 0..RESERVATION_ATTEMPTS_MAX {
-            let Some(bitmap) =
-                self.get(registry.key(RANGE_ALLOCATIONS, "servicenodeports"), 0).await?
-            else {
-                return Ok(());
-            };
-            let Some(value) = reserve_node_ports(&bitmap.value, ports) else { return Ok(()) };
-            let put = PutRequest {
-                key: bitmap.key.clone(),
-                value: value.into(),
-                ..PutRequest::default()
-            };
-            let request = TxnRequest {
-                compare: vec![mod_revision_equals(bitmap.key, bitmap.mod_revision)],
-                success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
-                failure: Vec::new(),
-            };
-            if self.call::<TxnResponse>(&rpc::TXN, &request).await?.succeeded {
-                return Ok(());
+    /// Sends a transaction whose conditions make it idempotent. Also returns whether it was sent
+    /// more than once, in which case an earlier attempt may have been executed.
+    pub async fn txn(&self, request: &TxnRequest) -> anyhow::Result<(TxnResponse, bool)> {
+        let is_lost = |RpcError(status): &RpcError| is_member_unavailable(status);
+        let mut attempts = 1;
+        loop {
+            match self.call(&rpc::TXN, request).await {
+                Err(error)
+                    if attempts < TXN_ATTEMPTS_MAX && error.downcast_ref().is_some_and(is_lost) =>
+                {
+                    attempts += 1
+                }
+                response => return Ok((response?, attempts > 1)),
             }
         }
-        bail!(
-            "cannot reserve node ports: the API server keeps changing its port allocations; try again"
-        )
     }
 
     /// Returns a version string that changes with users and roles, and when authentication is enabled or disabled.

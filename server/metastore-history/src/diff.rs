@@ -4,22 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 
 use metastore_proto::KeyValue;
+use metastore_undo_planner::kubernetes::Registry;
 use serde_json::Value;
 
-use crate::kubernetes::Registry;
+use crate::selection::check_prefix;
 use crate::text::printable;
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const MASK: &str = "***";
-/// Longer values are truncated in a diff.
-const SHOWN_CHARACTERS: usize = 400;
-
-/// Returns an object as JSON without `managedFields`, or `None` if the value is not a readable object.
-fn object_json(registry: &Registry, pair: &KeyValue) -> Option<Value> {
-    let mut json = registry.object(pair).filter(|object| object.is_readable())?.json();
-    json.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
-    Some(json)
-}
+/// The path of a value whose fields are unknown.
+const UNREADABLE: &str = "the whole value, which is encrypted or unreadable";
 
 fn is_secret(registry: &Registry, pair: &KeyValue) -> bool {
     registry.parse_key(&pair.key).is_some_and(|name| name.resource == "secrets")
@@ -30,7 +23,7 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
     let mut output = std::io::stdout().lock();
     let mut unreadable = Vec::new();
     for pair in pairs {
-        registry.check_prefix(pair)?;
+        check_prefix(registry, pair)?;
         let Some(value) = render(registry, pair, show_secrets) else {
             unreadable.push(printable(&pair.key));
             continue;
@@ -51,9 +44,12 @@ pub fn show(registry: &Registry, pairs: &[&KeyValue], show_secrets: bool) -> any
 
 fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Vec<u8>> {
     let is_masked = is_secret(registry, pair) && !show_secrets;
-    let Some(mut json) = object_json(registry, pair) else {
-        return (registry.object(pair).is_none() && !is_masked).then(|| pair.value.to_vec());
+    let Some(object) = registry.object(pair) else {
+        return (!is_masked).then(|| pair.value.to_vec());
     };
+    let mut json = object.json().clone();
+    json.get_mut("metadata")?.as_object_mut()?.remove("managedFields");
+
     for (name, field) in json.as_object_mut().into_iter().flatten().filter(|_| is_masked) {
         match &name[..] {
             "apiVersion" | "kind" | "type" | "immutable" => {}
@@ -75,9 +71,13 @@ fn render(registry: &Registry, pair: &KeyValue, show_secrets: bool) -> Option<Ve
 
 fn add_leaves(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
     match value {
-        Value::Object(fields) if !fields.is_empty() => {
+        // The list of the fields that a client manages takes one line.
+        Value::Object(fields) if !fields.is_empty() && !path.ends_with("].fieldsV1") => {
             for (name, field) in fields {
-                add_leaves(field, format!("{path}.{name}"), leaves);
+                // Quote names with dots or brackets, so that no two fields have the same path.
+                let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c));
+                let step = if is_plain { format!(".{name}") } else { format!("[{name:?}]") };
+                add_leaves(field, path.clone() + &step, leaves);
             }
         }
         Value::Array(items) if !items.is_empty() => {
@@ -89,6 +89,20 @@ fn add_leaves(value: &Value, path: String, leaves: &mut BTreeMap<String, String>
     }
 }
 
+fn leaves(registry: &Registry, pair: Option<&KeyValue>) -> BTreeMap<String, String> {
+    let mut leaves = BTreeMap::new();
+    let Some(pair) = pair else { return leaves };
+    match registry.object(pair) {
+        Some(object) if object.can_be_checked() => {
+            add_leaves(object.json(), String::new(), &mut leaves)
+        }
+        Some(_) => drop(leaves.insert(UNREADABLE.into(), printable(&pair.value))),
+        None => drop(leaves.insert("value".into(), printable(&pair.value))),
+    }
+    leaves.extend((pair.lease != 0).then(|| ("lease".into(), format!("{:x}", pair.lease))));
+    leaves
+}
+
 /// Returns one line for each field that a write removes (`-`) or adds (`+`).
 pub fn lines(
     registry: &Registry,
@@ -96,51 +110,64 @@ pub fn lines(
     proposed: Option<&KeyValue>,
 ) -> Vec<String> {
     let Some(subject) = proposed.or(current) else { return Vec::new() };
-    let leaves = |pair: Option<&KeyValue>| {
-        let mut leaves = BTreeMap::new();
-        let Some(pair) = pair else { return leaves };
-        match object_json(registry, pair) {
-            Some(json) => add_leaves(&json, String::new(), &mut leaves),
-            None if registry.object(pair).is_some() => {
-                drop(leaves.insert("encrypted or CBOR".into(), printable(&pair.value)))
-            }
-            None => drop(leaves.insert("value".into(), printable(&pair.value))),
-        }
-        // Omit the status, which controllers rewrite, and the last-applied annotation, which repeats other fields.
-        leaves.retain(|path, _| {
-            path.split(['.', '[']).nth(1) != Some("status") && !path.ends_with(LAST_APPLIED)
-        });
-        leaves
-    };
-    let (old, new) = (leaves(current), leaves(proposed));
+    let (old, new) = (leaves(registry, current), leaves(registry, proposed));
+    let paths = BTreeSet::from_iter(old.keys().chain(new.keys()));
+
     let mut lines = Vec::new();
-    for path in BTreeSet::from_iter(old.keys().chain(new.keys())) {
-        if old.get(path) == new.get(path) {
-            continue;
-        }
+    for path in paths.into_iter().filter(|path| old.get(*path) != new.get(*path)) {
+        // kubectl and other tools copy a whole Secret into an annotation.
         let is_public = [".apiVersion", ".kind", ".type", ".immutable"].contains(&&path[..])
             || path.starts_with(".metadata.") && !path.starts_with(".metadata.annotations");
-        let is_masked = is_secret(registry, subject) && !is_public || path.starts_with("encrypted");
-        let [before, after] =
-            [&old, &new].map(|leaves| leaves.get(path).map_or("", String::as_str));
-        // A long value is shown from shortly before its first difference.
-        let common_len = before.chars().zip(after.chars()).take_while(|(a, b)| a == b).count();
-        let skipped =
-            if common_len > SHOWN_CHARACTERS / 2 { common_len - SHOWN_CHARACTERS / 8 } else { 0 };
+        let is_masked = is_secret(registry, subject) && !is_public || path == UNREADABLE;
+
         for (sign, value) in [('-', old.get(path)), ('+', new.get(path))] {
             let Some(value) = value else { continue };
-            let mut shown: String = value.chars().skip(skipped).take(SHOWN_CHARACTERS).collect();
-            shown.insert_str(0, if skipped > 0 { "…" } else { "" });
-            if value.chars().count() > skipped + SHOWN_CHARACTERS {
-                shown.push('…');
-            }
-            let shown = if is_masked { MASK } else { &shown };
-            lines.push(format!(
-                "{sign} {}: {}",
-                printable(path.as_bytes()),
-                printable(shown.as_bytes())
-            ));
+            let shown = printable(if is_masked { MASK } else { &value[..] }.as_bytes());
+            lines.push(format!("{sign} {}: {shown}", printable(path.as_bytes())));
         }
     }
     lines
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn diff(resource: &str, old: Value, new: Value) -> Vec<String> {
+        let [old, new] = [old, new].map(|mut object| {
+            (object["kind"], object["metadata"]["uid"]) = (json!("Kind"), json!("uid"));
+            let key = format!("/registry/{resource}/shop/a").into();
+            KeyValue { key, value: object.to_string().into(), ..KeyValue::default() }
+        });
+        lines(&Registry::new("/registry"), Some(&old), Some(&new))
+    }
+
+    #[test]
+    fn a_diff_hides_only_secret_values() {
+        let long = "x".repeat(5000);
+        let applied =
+            json!({"annotations": {"kubectl.kubernetes.io/last-applied-configuration": "{}"}});
+        let managed = json!({"managedFields": [{"fieldsV1": {"f:data": {}}}]});
+        for (new, expected) in [
+            (json!({"status": {"active": 1}}), "+ .status.active: 1".to_owned()),
+            (json!({"data": long}), format!("+ .data: \"{long}\"")),
+            (
+                json!({"metadata": applied}),
+                r#"+ .metadata.annotations["kubectl.kubernetes.io/last-applied-configuration"]: "{}""#.into(),
+            ),
+            (json!({"metadata": managed}), r#"+ .metadata.managedFields[0].fieldsV1: {"f:data":{}}"#.into()),
+        ] {
+            assert_eq!(diff("jobs", json!({}), new), [expected]);
+        }
+
+        assert_eq!(diff("jobs", json!({"a": {"b": 1}}), json!({"a.b": 1})).len(), 2);
+        let secret =
+            json!({"data": {"a": "hunter2"}, "metadata": {"annotations": {"a.b": "hunter2"}}});
+        assert_eq!(
+            diff("secrets", json!({}), secret),
+            ["+ .data.a: ***", r#"+ .metadata.annotations["a.b"]: ***"#]
+        );
+    }
 }

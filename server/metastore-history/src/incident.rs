@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use bytes::Bytes;
 use metastore_proto::KeyValue;
+use metastore_undo_planner::kubernetes::{
+    CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, Registry,
+};
 
 use crate::clock::RevisionTime;
 use crate::format::Event;
-use crate::kubernetes::{CRDS, NAMESPACES, Object, ObjectKey, RANGE_ALLOCATIONS, Registry};
 use crate::selection::deep_copy;
 use crate::text::{HOUR_MS, MINUTE_MS, SECOND_MS, count, printable};
 
@@ -25,6 +27,9 @@ const BULK_EDIT_KEYS_MIN: usize = 3;
 const ROUTINE_EDITS: u32 = 4;
 const ROUTINE_GAP_MS: i64 = 5 * MINUTE_MS;
 const SHOWN_KINDS: usize = 4;
+
+/// The client of a revision with several objects.
+pub const DIRECT_WRITE: &str = "a direct write to the store";
 
 const HELM_RELEASE: &str = "sh.helm.release.v1.";
 /// Labels and annotations by which deployment tools recognise the objects of one application.
@@ -224,6 +229,8 @@ struct Candidate {
     lookup_links: Vec<(Link, i64)>,
     /// The links through which later changes can join this change's incident.
     anchor_links: Vec<Link>,
+    /// Whether this deletes an object whose owners are unknown, so that it may be routine.
+    may_be_routine: bool,
 }
 
 impl Candidate {
@@ -343,7 +350,9 @@ impl Detector {
             deleted_value_hash: event.previous.as_ref().map_or(0, |pair| hash(&pair.value)),
         };
         let (lookup_links, anchor_links) = Default::default();
-        let mut candidate = Candidate { key, change, by: None, lookup_links, anchor_links };
+        let may_be_routine = !is_edit && object.is_some_and(|object| !object.is_readable());
+        let mut candidate =
+            Candidate { key, change, by: None, lookup_links, anchor_links, may_be_routine };
         if is_edit && !self.try_mark_edit(&mut candidate, event, before.as_ref(), after.as_ref()) {
             return;
         }
@@ -354,7 +363,7 @@ impl Detector {
         }
         match name {
             // The API server changes only one key per revision, so a batch must come from another client.
-            Some(_) if is_batch => candidate.by = Some("a direct write to the store".into()),
+            Some(_) if is_batch => candidate.by = Some(DIRECT_WRITE.into()),
             Some(name)
                 if !is_edit && self.mark_if_automatic(&mut candidate, name, object, version) => {}
             Some(name) => link_object(&mut candidate, name, object, gap_ms),
@@ -413,9 +422,16 @@ impl Detector {
                 object.managers().iter().filter(|manager| manager.subresource.is_empty());
             let likely_writer =
                 writer.or(managers.max_by_key(|manager| (manager.time, manager.is_controller())));
-            if !object.owners().is_empty()
-                || likely_writer.is_some_and(|manager| manager.is_controller())
-            {
+            // Kubernetes' controllers remove taints and the like, but hardly ever a label.
+            let changes_labels = || {
+                before.is_some_and(|before| {
+                    before.json()["metadata"]["labels"] != object.json()["metadata"]["labels"]
+                })
+            };
+            let is_controller = likely_writer.is_some_and(|manager| manager.is_controller())
+                && (writer.is_some() || !changes_labels());
+            // An owner can regenerate its other dependents, but not a password.
+            if is_controller || !object.owners().is_empty() && object.name.resource != "secrets" {
                 return false;
             }
             candidate.by = writer.map(|manager| printable(manager.manager.as_bytes()));
@@ -508,7 +524,10 @@ impl Detector {
             return true;
         }
         let has_ttl = |job: &Object| job.json()["spec"]["ttlSecondsAfterFinished"].is_number();
-        candidate.change.is_routine |= !owners.is_empty() && !name.is_claim()
+        // The finalizer of a custom resource often deletes more, as that of an Argo CD Application does.
+        let holds_more = name.is_claim()
+            || name.crd_name().is_some() && object.is_some_and(Object::may_have_finalizers);
+        candidate.change.is_routine |= !owners.is_empty() && !holds_more
             || owners.iter().any(|owner| owner.kind == "Pod")
             || ["certificatesigningrequests", "volumeattachments"].contains(&name.resource)
             || object.is_some_and(Object::is_automanaged)
@@ -554,7 +573,8 @@ impl Detector {
 
     /// Merges the incidents linked to a change and adds the change. Starts a new incident if none is linked.
     fn assign(&mut self, candidate: Candidate, is_edit: bool) {
-        let Candidate { key, change, by, lookup_links, anchor_links } = candidate;
+        let Candidate { key, change, by, lookup_links, mut anchor_links, may_be_routine } =
+            candidate;
         let when = change.when;
         let anchors = lookup_links
             .iter()
@@ -570,6 +590,12 @@ impl Detector {
             incident.is_closed |= is_repeat && !change.is_routine;
             !is_repeat
         });
+        // A deletion that may be routine joins an incident, but does not keep it open for others.
+        if may_be_routine && !linked.is_empty() {
+            anchor_links.retain(|link| {
+                !matches!(link, Link::Namespace(_) | Link::AffectedNamespace(_) | Link::AnyObject)
+            });
+        }
         let index = match linked.pop_first() {
             Some(index) => index,
             None if change.is_routine => return,
@@ -638,7 +664,10 @@ fn link_object(candidate: &mut Candidate, name: ObjectKey, object: Option<&Objec
     {
         candidate.link(Link::Application(release.to_owned()), 2 * ROUTINE_GAP_MS);
     }
-    let json = object.map(Object::json).unwrap_or_default();
+    if name.resource == "argoproj.io/applications" {
+        candidate.link(Link::Application(name.name.to_owned()), gap_ms);
+    }
+    let json = object.map_or(&serde_json::Value::Null, Object::json);
     let (labels, annotations) = (&json["metadata"]["labels"], &json["metadata"]["annotations"]);
     for marker in APPLICATION_MARKERS {
         if let Some(value) = labels[marker].as_str().or(annotations[marker].as_str()) {

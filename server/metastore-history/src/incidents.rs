@@ -97,7 +97,9 @@ pub async fn run(
             is_recreated,
         }
     };
-    let lines: Vec<_> = detector.incidents().into_iter().rev().filter(is_shown).map(line).collect();
+    let mut lines: Vec<_> =
+        detector.incidents().into_iter().rev().filter(is_shown).map(line).collect();
+    lines.sort_by_key(|line| std::cmp::Reverse(line.last_revision));
     if json_output {
         for line in &lines {
             text::print(&serde_json::to_string(line)?);

@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 use std::path::PathBuf;
 
+use metastore_undo_planner::kubernetes::{Object, Time};
 use serde::Serialize;
 
 use crate::audit::{AUDIT_TOLERANCE_MS, AuditLog};
 use crate::clock::{RevisionClock, RevisionTime};
 use crate::cluster::Cluster;
 use crate::format::{Event, History};
-use crate::kubernetes::{Object, Time};
 use crate::past::search_range;
 use crate::selection::Selection;
 use crate::source::{self, Source};

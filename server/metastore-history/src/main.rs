@@ -5,10 +5,11 @@
 //!
 //! ```text
 //! cluster ─► archiver ─► bucket ─► export ─► snapshot file
-//! cluster, bucket or snapshot file ─► reader ─► incident ─► past ─► plan ─► undo ─► cluster
+//! cluster, bucket or snapshot file ─► reader ─► incident ─► past ─► undo ─► cluster
 //! ```
 //!
-//! It uses only etcd's API, and links no storage engine.
+//! The rules of an undo are in `metastore_undo_planner`. This crate uses only etcd's API, and links
+//! no storage engine.
 
 mod archiver;
 mod audit;
@@ -20,10 +21,8 @@ mod export;
 mod format;
 mod incident;
 mod incidents;
-mod kubernetes;
 mod log;
 mod past;
-mod plan;
 mod progress;
 mod reader;
 mod saved;
@@ -46,10 +45,10 @@ use clap::{Args, CommandFactory, Parser, Subcommand};
 use metastore_client::{Credentials, DialOptions};
 use metastore_network::tls::{ClientTls, TlsSettings};
 use metastore_object_stores::Location;
+use metastore_undo_planner::kubernetes::Registry;
 
 use crate::bucket::Bucket;
 use crate::cluster::Cluster;
-use crate::kubernetes::Registry;
 use crate::progress::ProgressReporter;
 use crate::reader::Reader;
 use crate::selection::{Selection, Subject};
@@ -107,7 +106,8 @@ enum Command {
         #[command(flatten)]
         flags: incidents::Flags,
     },
-    /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits with status 3 if incomplete
+    /// Restores deleted or overwritten keys in the running cluster after you confirm a plan. Exits with status 3 if
+    /// incomplete. The undo of Kubernetes objects is experimental
     Undo {
         #[command(flatten)]
         keys: Keys,
@@ -309,7 +309,8 @@ async fn run(flags: Flags) -> anyhow::Result<ExitCode> {
             } else {
                 |line: &str| _ = text::print(line)
             };
-            let report = undo::run(&flags, &reader, selection, age_key.as_deref(), show).await?;
+            let (age_key, stop) = (age_key.as_deref(), archiver::stop_signal);
+            let report = undo::run(&flags, &reader, selection, age_key, show, stop).await?;
             if json_output {
                 print(true, &report, "")?;
             }

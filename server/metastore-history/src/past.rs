@@ -1,23 +1,23 @@
 //! Finds the restore point that an undo goes back to, and reads the selected keys as they were then.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
 use metastore_revision_model::KeyRange;
+use metastore_undo_planner::kubernetes::{SNAPSHOT_VOLUMES, VOLUMES};
 
 use crate::clock::RevisionTime;
-use crate::cluster::MAX_CONCURRENT_CALLS;
 use crate::format::Event;
-use crate::incident::{Detector, Incident, are_close_in_time};
-use crate::kubernetes::{API_SERVER_LEASES, SNAPSHOT_VOLUMES, VOLUMES};
+use crate::incident::{Change, DIRECT_WRITE, Detector, Incident, are_close_in_time};
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
 use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
 use crate::source::Source;
-use crate::text::{HOUR_MS, RestorePoint, SECOND_MS, now_ms, printable};
+use crate::text::{
+    HOUR_MS, RestorePoint, SECOND_MS, error_chain, now_ms, parse_revisions, printable,
+};
 
 /// A search begins this many revisions before an incident, to include the incident's first change.
 pub const LOOKBACK_REVISIONS: i64 = 10_000;
@@ -38,36 +38,20 @@ pub struct PastState {
     pub cause: Option<String>,
     pub warnings: Vec<String>,
     pub state: State,
-    /// The Leases of the API servers at the restore point.
-    pub api_server_leases: State,
-    /// Whether all API server Leases were deleted, and the history shows no API server start since the restore point.
-    pub has_same_api_servers: bool,
+    /// The Leases of `kube-system` at the restore point.
+    pub leases: State,
+    /// How and when the incident changed each key.
+    pub changes: HashMap<Bytes, (&'static str, RevisionTime)>,
     /// The keys whose edits are reverted, each with its fingerprint after the edit. `None` if the key was deleted.
     pub edit_fingerprints: HashMap<Bytes, Option<u64>>,
-    /// The UIDs of volumes whose data a controller has deleted since the restore point.
-    pub reclaimed_volumes: HashSet<String>,
-    /// The UIDs of volumes whose deletion is in the history, so that their last state is known.
-    pub observed_deletions: HashSet<String>,
-    /// Whether `reclaimed_volumes` is known to be complete.
-    pub has_volume_history: bool,
     /// Whether the values may come from another cluster.
     pub may_be_other_cluster: bool,
 }
 
 impl PastState {
     fn new(selection: Selection, revision: i64, state: State) -> Self {
-        let (
-            timeline,
-            time_ms,
-            cause,
-            warnings,
-            api_server_leases,
-            edit_fingerprints,
-            reclaimed_volumes,
-            observed_deletions,
-        ) = Default::default();
-        let (has_same_api_servers, has_volume_history, may_be_other_cluster) =
-            (false, false, false);
+        let (timeline, time_ms, cause, warnings) = Default::default();
+        let (leases, changes, edit_fingerprints, may_be_other_cluster) = Default::default();
         Self {
             selection,
             revision,
@@ -76,12 +60,9 @@ impl PastState {
             cause,
             warnings,
             state,
-            api_server_leases,
-            has_same_api_servers,
+            leases,
+            changes,
             edit_fingerprints,
-            reclaimed_volumes,
-            observed_deletions,
-            has_volume_history,
             may_be_other_cluster,
         }
     }
@@ -133,20 +114,19 @@ impl RestorePointSearch<'_> {
         if past.may_be_other_cluster {
             let text = "the history in --from may not belong to this cluster: it is from another cluster, this cluster was restored, or you lack permission to check";
             past.warnings.insert(0, text.to_owned());
+            past.leases.clear();
         }
-        self.find_reclaimed_volumes(&mut past).await?;
-        self.detect_api_server_restarts(&mut past).await?;
         Ok(past)
     }
 
-    /// Reads the selected keys, the PVs bound to selected PVCs, and the API servers' identity Leases at `point`.
+    /// Reads the selected keys, the PVs bound to selected PVCs, and the Leases of `kube-system` at `point`.
     async fn read_at(
         &self,
         selection: Selection,
         point: RestorePoint,
     ) -> anyhow::Result<PastState> {
         let registry = &self.selection.registry;
-        let leases_prefix = registry.key("leases", API_SERVER_LEASES);
+        let leases_prefix = registry.key("leases", "kube-system/");
         let mut extended = selection.clone();
         if selection.may_include_kubernetes_objects() {
             extended.prefixes = vec![
@@ -162,8 +142,8 @@ impl RestorePointSearch<'_> {
             .filter_map(|pair| registry.bound_volume_key(&registry.object(pair)?))
             .collect();
         past.selection.keys.extend(volumes.into_iter().filter(|key| past.state.contains_key(key)));
-        past.api_server_leases = past.state.clone();
-        past.api_server_leases.retain(|key, _| key.starts_with(&leases_prefix));
+        past.leases = past.state.clone();
+        past.leases.retain(|key, _| key.starts_with(&leases_prefix));
         past.state.retain(|key, _| past.selection.contains(key));
         past.timeline = view.timeline;
         if let RestorePoint::TimeMs(time_ms) = point {
@@ -185,9 +165,7 @@ impl RestorePointSearch<'_> {
             None => past.state.is_empty(),
         };
         // Earlier edits of a single key are normal, and do not indicate an incident.
-        let is_single = self.selection.is_single_key()
-            || matches!(self.selection.subject, Subject::Objects { name: Some(_), .. });
-        let reverts_edits = self.reverts_edits && !is_deleted && !is_single;
+        let reverts_edits = self.reverts_edits && !is_deleted && !self.selection.is_single();
         let is_missing = |key: &Bytes| {
             past.state.get(key).is_none_or(|pair| self.selection.registry.is_terminating(pair))
         };
@@ -195,7 +173,7 @@ impl RestorePointSearch<'_> {
         match (Self { reverts_edits, ..*self }).before_last_incident().await {
             Err(error) if error.is::<NothingToUndo>() => Ok(past),
             before if is_deleted => before,
-            Err(error) => bail!("{}; {hint}", crate::text::error_chain(&error)),
+            Err(error) => bail!("{}; {hint}", error_chain(&error)),
             Ok(before)
                 if before.edit_fingerprints.is_empty() && !before.state.keys().any(is_missing) =>
             {
@@ -257,33 +235,46 @@ impl RestorePointSearch<'_> {
         let advice =
             hint.or(coverage.gaps.last().cloned()).unwrap_or_else(|| self.advice().to_owned());
         let (what, oldest) = (&self.selection.text, coverage.oldest);
-        let churn_note =
-            if self.selection.is_single_key() { "" } else { " (ignoring routine churn)" };
+        let churn_note = if self.selection.is_single() { "" } else { " (ignoring routine churn)" };
         NothingToUndo(format!(
             "{what} has no {change} since revision {oldest}{churn_note}; {advice}"
         ))
         .into()
     }
 
-    /// Finds a key's last deletion (or any write, with `reverts_edits`). The returned state has only the key's value
-    /// before that change.
-    pub async fn last_change_of_key(&self) -> anyhow::Result<PastState> {
+    /// Finds the last deletion (or edit, with `reverts_edits`) of one key or object, without any
+    /// heuristic. The returned state has only the key's value before that change.
+    pub async fn last_change(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
+        let registry = &selection.registry;
+        let is_edit = |Event { is_deletion, pair, previous }: &Event| match previous {
+            Some(old) if registry.is_kubernetes_value(old) => {
+                !is_deletion && registry.fingerprint(old) != registry.fingerprint(pair)
+            }
+            // A controller may have recreated an object, whose deletion is the change to undo.
+            _ => pair.version != 1 || !registry.is_kubernetes_value(pair),
+        };
+
         let mut lookback = LOOKBACK_REVISIONS;
         loop {
-            let (start, mut last) = (reader.lookback_start(lookback), None);
+            let (start, mut last, mut has_edits) = (reader.lookback_start(lookback), None, false);
             let collect = |events: &[Event], when: RevisionTime| {
                 if let Some(event) = events.iter().find(|event| selection.contains(&event.pair.key))
-                    && (self.reverts_edits || selection.begins_deletion(event))
                     && self.planned_at.is_none_or(|planned_at| when.revision <= planned_at)
                 {
-                    last = Some((event.clone(), when));
+                    // An object that is being deleted can still be edited.
+                    let is_edit = is_edit(event) && !registry.is_terminating(&event.pair);
+                    has_edits |= is_edit && event.pair.version > 1;
+                    if selection.begins_deletion(event) || self.reverts_edits && is_edit {
+                        last = Some((event.clone(), when));
+                    }
                 }
             };
             let coverage = reader.revisions(&selection.bounds(), start, collect).await?;
             let Some((event, when)) = last else {
                 if start == 1 {
-                    return Err(self.not_found(&coverage, None));
+                    let hint = has_edits.then(|| "--overwrite reverts its last edit".to_owned());
+                    return Err(self.not_found(&coverage, hint));
                 }
                 lookback = lookback.saturating_mul(4);
                 continue;
@@ -310,13 +301,30 @@ impl RestorePointSearch<'_> {
         }
     }
 
-    /// Reads the state just before the last deletion of one key or object, even if that deletion was routine churn.
-    async fn before_last_change_of_key(&self) -> anyhow::Result<PastState> {
+    /// Reads the state just before the last change of one key or object.
+    async fn before_last_change(&self) -> anyhow::Result<PastState> {
         let selection = self.selection;
-        let last_change = self.last_change_of_key().await?;
+        let last_change = self.last_change().await?;
         if !last_change.state.is_empty() && !selection.may_include_kubernetes_objects() {
             return Ok(last_change);
         }
+
+        // The incident adds the dependents that were deleted with the object.
+        if !selection.is_single_key() {
+            let revision = last_change.revision + 1;
+            let (incidents, coverage) = self.detect((revision - LOOKBACK_REVISIONS).max(1)).await?;
+            let has_deletion = |incident: &&Incident| {
+                let mut changes =
+                    incident.changes.iter().filter(|(key, _)| selection.contains(key));
+                !incident.is_edit && changes.any(|(_, change)| change.when.revision == revision)
+            };
+            if let Some(incident) =
+                incidents.iter().map(|(incident, _)| incident).find(has_deletion)
+            {
+                return self.before_incident(incident, coverage).await;
+            }
+        }
+
         match self.read_at(selection.clone(), RestorePoint::Revision(last_change.revision)).await {
             Ok(past) => Ok(PastState {
                 cause: last_change.cause,
@@ -324,7 +332,10 @@ impl RestorePointSearch<'_> {
                 warnings: last_change.warnings,
                 ..past
             }),
-            Err(_) if !last_change.state.is_empty() => Ok(last_change),
+            Err(error) if !last_change.state.is_empty() => {
+                let text = format!("only this key's value is known: {}", error_chain(&error));
+                Ok(PastState { warnings: vec![text], ..last_change })
+            }
             Err(error) => Err(error),
         }
     }
@@ -336,13 +347,12 @@ impl RestorePointSearch<'_> {
     /// the user can choose one.
     async fn before_last_incident(&self) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        if selection.is_single_key() {
-            return self.before_last_change_of_key().await;
+        if selection.is_single() {
+            return self.before_last_change().await;
         }
-        let is_one_object = matches!(selection.subject, Subject::Objects { name: Some(_), .. });
         let count_changes = |incident: &Incident, include_recreated: bool| {
             let selected = incident.changes.iter().filter(|(key, _)| selection.contains(key));
-            let changes = selected.filter(|(_, change)| is_one_object || !change.is_routine);
+            let changes = selected.filter(|(_, change)| !change.is_routine);
             changes.filter(|(_, change)| include_recreated || !change.is_recreated).count()
         };
         let affected_keys = |incident: &Incident| count_changes(incident, true);
@@ -353,18 +363,13 @@ impl RestorePointSearch<'_> {
             let (mut incidents, coverage) = self.detect(start).await?;
             incidents.retain(|(incident, _)| affected_keys(incident) > 0);
             let is_candidate = |(incident, is_significant): &(Incident, bool)| {
-                !incident.is_edit || self.reverts_edits && (*is_significant || is_one_object)
+                !incident.is_edit || self.reverts_edits && *is_significant
             };
             let (candidates, edits): (Vec<_>, Vec<_>) =
                 incidents.into_iter().partition(is_candidate);
             match candidates.last() {
                 Some((last, _)) if start == 1 || last.id() - start >= LOOKBACK_REVISIONS => {
                     break (candidates, coverage);
-                }
-                None if start == 1 && is_one_object && edits.is_empty() => {
-                    return (Self { reverts_edits: false, ..*self })
-                        .before_last_change_of_key()
-                        .await;
                 }
                 None if start == 1 => {
                     let hint = edits.last().map(|(edit, _)| {
@@ -382,7 +387,7 @@ impl RestorePointSearch<'_> {
         let (last, _) = candidates.pop().context("there is no incident")?;
         let is_alternative = |other: &&Incident| {
             let age_ms = last.first.time_ms.zip(other.last.time_ms).map_or(0, |(a, b)| a - b);
-            !is_one_object && age_ms <= AMBIGUITY_WINDOW_MS && unrestored_keys(other) > 0
+            age_ms <= AMBIGUITY_WINDOW_MS && unrestored_keys(other) > 0
         };
         let alternatives: Vec<_> =
             candidates.iter().map(|(other, _)| other).rev().filter(is_alternative).collect();
@@ -419,7 +424,11 @@ impl RestorePointSearch<'_> {
             incident.non_routine_changes().any(|(key, _)| selection.contains(key));
         let what = incident
             .describe(&selection.registry, |key| !affects_selection || selection.contains(key));
-        format!("incident/{} {what}, at {}", incident.id(), format_when(incident.first))
+        let (first, last) = (incident.first, incident.last);
+        let span = first.time_ms.zip(last.time_ms).map(|(first, last)| (last - first) / SECOND_MS);
+        let span = span.filter(|seconds| *seconds > 0).map(|seconds| format!(", over {seconds} s"));
+        let (when, span) = (format_when(first), span.unwrap_or_default());
+        format!("incident/{} {what}, at {when}{span}", incident.id())
     }
 
     /// Reads the selected keys as they were just before an incident changed each of them.
@@ -471,10 +480,14 @@ impl RestorePointSearch<'_> {
             };
             let apply_earlier_edits = |events: &[Event], when: RevisionTime| {
                 for event in events.iter().filter(|event| !event.is_deletion) {
-                    if incident
-                        .changes
-                        .get(&event.pair.key)
-                        .is_some_and(|change| when.revision < change.when.revision)
+                    // In a cascade, the edit of an encrypted object is most likely its deletion mark.
+                    let may_be_mark = event.pair.version > 1
+                        && registry.object(&event.pair).is_some_and(|object| !object.is_readable());
+                    let is_earlier = |change: &Change| {
+                        when.revision < change.when.revision
+                            && !(may_be_mark && change.cause.is_some())
+                    };
+                    if incident.changes.get(&event.pair.key).is_some_and(is_earlier)
                         && past.selection.contains(&event.pair.key)
                         && !is_released(event)
                     {
@@ -484,7 +497,9 @@ impl RestorePointSearch<'_> {
             };
             reader.revisions(&search_range(selection), incident.id(), apply_earlier_edits).await?;
         }
+        let verb = if incident.is_edit { "changed" } else { "deleted" };
         for (key, change) in changes {
+            past.changes.insert(key.clone(), (verb, change.when));
             past.state.extend(change.helm_release.clone().map(|pair| (key.clone(), pair)));
             past.edit_fingerprints.extend(
                 change.edit_fingerprint.map(|fingerprint| (key.clone(), Some(fingerprint))),
@@ -517,6 +532,15 @@ impl RestorePointSearch<'_> {
         {
             past.warnings.push("the incident may still be in progress. Stop the client that is causing it, and repeat the undo afterwards".into());
         }
+        if incident.first.revision < incident.last.revision && incident.first.time_ms.is_none() {
+            past.warnings.push(format!(
+                "the changes in revisions {} to {} have no timestamps, and may be unrelated; `log` lists them, and --at skips the earlier ones",
+                incident.first.revision, incident.last.revision
+            ));
+        }
+        if incident.by.contains(DIRECT_WRITE) {
+            past.warnings.push("informers may have missed a part of this incident, which changed many objects in one revision. Restart the API servers after the undo".into());
+        }
         past.warnings.extend(coverage.gaps);
         Ok(PastState { cause: Some(cause), time_ms: incident.first.time_ms, ..past })
     }
@@ -524,30 +548,29 @@ impl RestorePointSearch<'_> {
     /// Reads the values that an undo has overwritten. `undo_ref` is that undo's saved file, or a list of its revisions.
     async fn before_undo(&self, undo_ref: &str) -> anyhow::Result<PastState> {
         let Self { reader, selection, .. } = *self;
-        let revisions: Result<BTreeSet<i64>, _> = undo_ref.split(',').map(str::parse).collect();
-        let (revision, events) = match revisions {
-            Ok(revisions) => {
-                let (first, mut events) =
-                    (revisions.first().copied().unwrap_or(1).max(1), Vec::new());
+        let (revision, events) = match parse_revisions(undo_ref) {
+            Some(ranges) => {
+                let first = ranges.iter().map(|range| *range.start()).min().unwrap_or(1);
+                let mut events = Vec::new();
                 let collect = |revision_events: &[Event], when: RevisionTime| {
                     events.extend(
                         revision_events
                             .iter()
-                            .filter(|_| revisions.contains(&when.revision))
+                            .filter(|_| ranges.iter().any(|range| range.contains(&when.revision)))
                             .cloned(),
                     )
                 };
                 reader.revisions(&KeyRange::all(), first, collect).await?;
                 let available: BTreeSet<_> = events.iter().map(Event::revision).collect();
                 ensure!(
-                    available == revisions
+                    ranges.iter().cloned().flatten().all(|revision| available.contains(&revision))
                         && !reader.may_be_other_cluster()
                         && !events.iter().any(Event::is_missing_previous),
                     "these revisions are compacted, or their previous values are not available"
                 );
                 (first - 1, events)
             }
-            Err(_) => {
+            None => {
                 let saved = saved::read(Path::new(undo_ref), self.age_key)?;
                 let probe = saved
                     .events()
@@ -571,108 +594,9 @@ impl RestorePointSearch<'_> {
         }
         Ok(past)
     }
-
-    /// Finds out whether controllers have deleted the data of the volumes that the undo would restore.
-    async fn find_reclaimed_volumes(&self, past: &mut PastState) -> anyhow::Result<()> {
-        let (cluster, registry) = (self.reader.cluster, &self.selection.registry);
-        // Check every PV, because its reclaim policy may have been changed to `Delete` after the restore point.
-        let is_volume = |key: &&Bytes| registry.parse_key(key).is_some_and(|name| name.is_volume());
-        let keys: Vec<_> = past.state.keys().filter(is_volume).cloned().collect();
-        let reads = stream::iter(keys).map(|key| cluster.get(key, 0));
-        let current: Vec<_> = reads.buffer_unordered(MAX_CONCURRENT_CALLS).try_collect().await?;
-        if past.may_be_other_cluster
-            || current
-                .iter()
-                .all(|pair| pair.as_ref().is_some_and(|pair| !registry.is_terminating(pair)))
-        {
-            past.has_volume_history = !past.may_be_other_cluster;
-            return Ok(());
-        }
-        let (range, first) = (prefix_range(registry.0.as_bytes()), past.revision + 1);
-        let collect = |events: &[Event]| {
-            for event in events.iter().filter(|event| {
-                registry.parse_key(&event.pair.key).is_some_and(|name| name.is_volume())
-            }) {
-                let Some(object) = event
-                    .previous
-                    .as_ref()
-                    .filter(|_| event.is_deletion)
-                    .or(Some(&event.pair))
-                    .and_then(|pair| registry.object(pair))
-                else {
-                    continue;
-                };
-                past.observed_deletions
-                    .extend(object.uid().filter(|_| event.is_deletion).map(str::to_owned));
-                // A bound volume that is marked for deletion keeps its data until it is released.
-                let is_gone = event.is_deletion && object.deletion_ms().is_some();
-                if registry
-                    .volume(&object)
-                    .is_some_and(|volume| volume.deletes_data && (volume.is_released || is_gone))
-                {
-                    past.reclaimed_volumes.extend(object.uid().map(str::to_owned));
-                } else if !event.is_deletion {
-                    past.reclaimed_volumes.remove(object.uid().unwrap_or_default());
-                }
-            }
-        };
-        past.has_volume_history = self.replay_since(&range, first, collect).await?;
-        Ok(())
-    }
-
-    /// Checks the history for API server starts since the restore point. Normally the current identity Leases show such
-    /// starts. This check covers the case where all identity Leases are gone, e.g. because `kube-system` was deleted.
-    async fn detect_api_server_restarts(&self, past: &mut PastState) -> anyhow::Result<()> {
-        let registry = &self.selection.registry;
-        let known_holders: HashSet<_> = past
-            .api_server_leases
-            .values()
-            .filter_map(|pair| registry.lease_holder(pair))
-            .collect();
-        if known_holders.is_empty() || past.may_be_other_cluster {
-            return Ok(());
-        }
-        let (range, mut has_no_leases) =
-            (prefix_range(&registry.key("leases", API_SERVER_LEASES)), true);
-        let stop_at_first_lease = |_| {
-            has_no_leases = false;
-            false
-        };
-        self.reader.cluster.scan(&range, 0, true, stop_at_first_lease).await?;
-        if has_no_leases {
-            let mut all_holders_known = true;
-            let collect = |events: &[Event]| {
-                let mut puts = events.iter().filter(|event| !event.is_deletion);
-                all_holders_known &= puts.all(|put| {
-                    registry
-                        .lease_holder(&put.pair)
-                        .is_some_and(|holder| known_holders.contains(&holder))
-                });
-            };
-            past.has_same_api_servers =
-                self.replay_since(&range, past.revision + 1, collect).await? && all_holders_known;
-        }
-        Ok(())
-    }
-
-    /// Visits the revisions from `first` up to now. Returns whether none was missing.
-    async fn replay_since(
-        &self,
-        range: &KeyRange,
-        first: i64,
-        mut visit: impl FnMut(&[Event]),
-    ) -> anyhow::Result<bool> {
-        let coverage = self.reader.revisions(range, first, |events, _| visit(events)).await?;
-        let mut is_complete = coverage.oldest <= first && coverage.gaps.is_empty();
-        if let Source::Snapshot(snapshot) = self.reader.source {
-            let next = snapshot.revision + 1;
-            is_complete &= self.reader.cluster.replay(range, next, visit).await? <= next;
-        }
-        Ok(is_complete)
-    }
 }
 
 /// Formats a revision and its time, if known: "2026-12-20T12:00:00Z, revision 8".
-fn format_when(when: RevisionTime) -> String {
+pub fn format_when(when: RevisionTime) -> String {
     format!("{}revision {}", when.time().map(|time| time + ", ").unwrap_or_default(), when.revision)
 }

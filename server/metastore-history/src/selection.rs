@@ -1,18 +1,27 @@
 //! The keys that a command works on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use anyhow::bail;
 use bytes::Bytes;
 use metastore_proto::KeyValue;
 use metastore_revision_model::{KeyRange, prefix_end};
+pub use metastore_undo_planner::State;
+use metastore_undo_planner::kubernetes::{CRDS, NAMESPACES, Registry, has_magic};
 
 use crate::format::Event;
-use crate::kubernetes::{CRDS, NAMESPACES, Registry};
 use crate::text::printable;
 
-/// The selected keys at one revision.
-pub type State = BTreeMap<Bytes, KeyValue>;
+/// Rejects a Kubernetes object outside the registry, because it would pass as a plain key.
+pub fn check_prefix(registry: &Registry, pair: &KeyValue) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        pair.key.starts_with(registry.0.as_bytes()) || !has_magic(&pair.value),
+        "{} is a Kubernetes object outside {}: set --kubernetes-prefix to the API server's --etcd-prefix",
+        printable(&pair.key),
+        registry.0
+    );
+    Ok(())
+}
 
 pub fn apply(state: &mut State, event: &Event) {
     // Copy the key-value pair, because a slice would keep the whole decoded archive file in memory.
@@ -185,6 +194,11 @@ impl Selection {
 
     pub fn is_single_key(&self) -> bool {
         matches!(&self.subject, Subject::Range(range) if range.is_single())
+    }
+
+    /// Whether the user has named one key or one object.
+    pub fn is_single(&self) -> bool {
+        self.is_single_key() || matches!(self.subject, Subject::Objects { name: Some(_), .. })
     }
 
     /// Returns a range that includes all keys of the subject, and possibly others.

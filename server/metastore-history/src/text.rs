@@ -1,9 +1,12 @@
 //! Parses and formats times, durations and keys.
 
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::str::FromStr;
 use std::time::Duration;
 
 use jiff::{Span, SpanRelativeTo, Timestamp};
+pub use metastore_undo_planner::printable;
 
 pub const SECOND_MS: i64 = 1000;
 pub const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -48,12 +51,24 @@ pub fn format_duration(ms: i64) -> String {
     }
 }
 
-/// Escapes control characters, so that the terminal does not interpret them.
-pub fn printable(bytes: &[u8]) -> String {
-    match std::str::from_utf8(bytes) {
-        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
-        _ => bytes.escape_ascii().to_string(),
-    }
+/// Formats revisions compactly: "4-6,9".
+pub fn format_revisions(revisions: &BTreeSet<i64>) -> String {
+    let revisions = Vec::from_iter(revisions.iter().copied());
+    let range = |run: &[i64]| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    };
+    revisions.chunk_by(|a, b| a + 1 == *b).map(range).collect::<Vec<_>>().join(",")
+}
+
+/// Parses the output of [`format_revisions`].
+pub fn parse_revisions(text: &str) -> Option<Vec<RangeInclusive<i64>>> {
+    let range = |part: &str| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let (first, last) = (first.parse().ok()?, last.parse().ok()?);
+        (0 < first && first <= last).then_some(first..=last)
+    };
+    text.split(',').map(range).collect()
 }
 
 /// Quotes bytes as one argument for bash.

@@ -2,7 +2,7 @@
 //! For tests with a real control plane, see `tests/e2e/undo/incidents.sh`.
 //!
 //! An undo *omits* (refuses to write) objects that fail a check. Exit status 3 means that the undo is incomplete, and 1
-//! that it failed. The *recheck* runs after the writes, and detects restored objects that were deleted again.
+//! that it failed. The planner's rules have their own tests, in `server/crates/undo-planner`.
 
 use std::io::{BufRead, BufReader, Read, Write};
 
@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::*;
 
+const TRUST: &str = "--trust-encryption-keys";
 const PVC: &str = "persistentvolumeclaims/shop/data";
 const PV: &str = "persistentvolumes/disk";
 const WIDGET_CRD: &str = "apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
@@ -33,14 +34,14 @@ fn owned_by(path: &str) -> Value {
 }
 
 impl ArchiveFixture {
-    async fn with_shop_namespace() -> Self {
+    pub(super) async fn with_shop_namespace() -> Self {
         let setup = Self::new().await;
         setup.store("namespaces/shop", json!({})).await;
         setup
     }
 
     /// Writes an object. Its UID defaults to `path`, and its kind is the singular resource name, such as `secret`.
-    async fn store(&self, path: &str, mut object: Value) -> i64 {
+    pub(super) async fn store(&self, path: &str, mut object: Value) -> i64 {
         let resource = path.split('/').find(|part| !part.contains('.')).unwrap();
         object["kind"] = json!(resource.trim_end_matches('s'));
         if object["metadata"]["uid"].is_null() {
@@ -54,18 +55,18 @@ impl ArchiveFixture {
         self.store(PV, volume(policy, "Bound")).await
     }
 
-    async fn remove(&self, path: &str) -> i64 {
+    pub(super) async fn remove(&self, path: &str) -> i64 {
         self.delete_prefix(&format!("/registry/{path}")).await
     }
 
-    async fn exists(&self, path: &str) -> bool {
+    pub(super) async fn exists(&self, path: &str) -> bool {
         self.mod_revision(path).await.is_some()
     }
 
     /// Runs an undo, asserts its exit status, and returns its output.
     #[track_caller]
     fn undo(&self, arguments: &str, status: i32) -> String {
-        let mut command = self.command(&["undo", "--yes", "--recheck-after=0s"]);
+        let mut command = self.command(&["undo", "--yes", "--controllers-stopped"]);
         let output =
             tokio::task::block_in_place(|| command.args(arguments.split(' ')).output()).unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
@@ -123,23 +124,6 @@ fn revert_target(output: &str) -> &str {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_omitted_object_that_a_later_plan_restores_is_not_reported_as_missing() {
-    with_test_timeout(async {
-        let (owner, dependent) = ("deployments/shop/front", "replicasets/shop/front-1");
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        setup.store(dependent, owned_by(owner)).await;
-        setup.store("namespaces/shop", terminating(json!({}))).await;
-        setup.remove(dependent).await;
-        let undo = PausedUndo::start(&setup, "namespace/shop --recheck-after=0s", "it omits 1 key");
-        setup.store(owner, json!({})).await;
-        let output = undo.finish(0);
-        assert!(output.contains("the checks now pass"), "{output}");
-        assert!(setup.exists(dependent).await);
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn edits_are_reverted_without_deleting_newer_objects() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
@@ -192,17 +176,20 @@ async fn edits_are_reverted_without_deleting_newer_objects() {
         let text = setup.undo(&format!("{exact_arguments} --dry-run"), 3);
         assert_contains(
             &text,
-            "persistentvolumeclaim data: deletion requires --allow-delete=claims",
+            "persistentvolumeclaim shop/data: deletion requires --allow-delete=claims",
         );
-        assert_contains(&text, "service balancer: may have finalizers");
+        assert_contains(&text, "service shop/balancer: may have finalizers");
         assert_contains(
             &text,
-            "statefulset db: the garbage collector would also delete dependents",
+            "statefulset shop/db: the garbage collector would also delete dependents",
         );
-        let text = setup.undo(&format!("{exact_arguments} --allow-delete=claims,finalizers"), 3);
-        assert_contains(&text, "persistentvolumeclaim data: a controller would delete the data");
-        assert_contains(&text, "delete     10  service balancer, configmap new-0");
-        assert!(setup.exists(PVC).await && setup.exists("statefulsets/shop/db").await);
+        let text = setup.undo(&format!("{exact_arguments} --allow-delete=claims,finalizers"), 0);
+        assert_contains(&text, "retain      1  persistentvolume disk");
+        assert_contains(
+            &text,
+            "delete     12  persistentvolumeclaim shop/data, service shop/balancer",
+        );
+        assert!(!setup.exists(PVC).await && !text.contains("kubectl patch"), "{text}");
     })
     .await;
 }
@@ -230,41 +217,25 @@ async fn custom_prefixes_secret_annotations_and_recreated_claims_are_handled_saf
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
+async fn a_volume_is_restored_with_the_policy_retain_unless_its_data_is_gone() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         setup.store_pvc_and_pv("Delete").await;
         setup.remove("").await;
-        setup.assert_undo(
-            "prefix=/registry/persistentvolumes/",
-            3,
-            "disk: the claim will not exist",
-        );
-        assert!(!setup.exists(PV).await);
         let report = setup.undo("namespace/shop", 0);
-        assert!(!report.contains("check"), "{report}");
-        assert!(
-            setup.exists(PV).await && setup.mod_revision(PV).await == setup.mod_revision(PVC).await
+        assert_contains(&report, "kubectl patch persistentvolumes disk");
+        assert_contains(&report, "Restart the API servers");
+        assert_contains(
+            &setup.keys("/registry/persistentvolumes/").await.pop_first().unwrap().1.0,
+            "Retain",
         );
 
         // The printed revert command deletes neither the PVC nor the PV, and works after a compaction.
         setup.advance_and_compact().await;
         let revert = revert_target(&report);
         setup.assert_undo(revert, 3, "--allow-delete=volumes");
-        setup.assert_undo(
-            &format!("{revert} --allow-delete=claims,namespaces"),
-            3,
-            "would delete the data",
-        );
         assert_eq!(setup.keys("/registry/").await.len(), 3);
 
-        let restore_point = setup.revision().await;
-        setup.store(PV, volume("Retain", "Bound")).await;
-        setup.assert_undo(
-            &format!("pv/disk --overwrite --at={restore_point}"),
-            3,
-            "reclaim policy to Delete",
-        );
         setup.store(PV, volume("Delete", "Bound")).await;
 
         setup.remove(PVC).await;
@@ -274,28 +245,6 @@ async fn a_volume_is_restored_with_its_claim_or_not_at_all() {
         let text = setup.undo("pvc/data -n shop", 3);
         assert_contains(&text, "disk: a controller has deleted the data");
         assert!(setup.exists(PVC).await && !setup.exists(PV).await, "{text}");
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_stateful_set_is_not_scaled_down_if_that_deletes_claims() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        let stateful_set = |replicas: u32| {
-            let (policy, templates) =
-                (json!({"whenScaled": "Delete"}), json!([{"metadata": {"name": "data"}}]));
-            json!({"spec": {
-                "replicas": replicas,
-                "persistentVolumeClaimRetentionPolicy": policy,
-                "volumeClaimTemplates": templates,
-            }})
-        };
-        setup.store("statefulsets/shop/db", stateful_set(1)).await;
-        setup.store("statefulsets/shop/db", stateful_set(2)).await;
-        setup.undo("sts/db -n shop --overwrite --dry-run", 0);
-        setup.store("persistentvolumeclaims/shop/data-db-1", json!({})).await;
-        setup.assert_undo("sts/db -n shop --overwrite", 3, "would delete claims");
     })
     .await;
 }
@@ -339,48 +288,22 @@ async fn values_that_would_break_the_api_server_are_omitted() {
 
         let arguments = format!("namespace/shop --at={restore_point}");
         setup.assert_undo(
-            &arguments,
+            &format!("{arguments} {TRUST} --dry-run"),
             3,
             "Namespace shop: no current object has this storage format",
         );
         let text = setup.undo(&format!("{arguments} --with-unchecked"), 3);
-        assert_contains(&text, "create      2  Namespace shop, service free\n");
-        assert_contains(&text, "secret plain: not encrypted");
-        assert_contains(&text, "widget old: the CRD no longer has this version");
+        assert_contains(&text, "create      2  Namespace shop, service shop/free\n");
+        assert_contains(&text, "secret shop/plain: not encrypted");
+        assert_contains(&text, "widget shop/old: the CRD no longer has this version");
         assert_contains(
             &text,
-            "service ip, service port: another Service now uses the cluster IP or node port",
+            "service shop/ip, service shop/port: another object now has the cluster IP",
         );
         assert_contains(&text, "damaged: the API server would fail to decode the value");
         let port_allocation =
             setup.client.get("/registry/ranges/servicenodeports").await.unwrap().0.unwrap();
         assert_eq!(port_allocation.value, bitmap(&[0b10, 0b100]));
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_only_encrypted_secret_is_omitted_after_an_api_server_restart() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        let start_api_server = async |identity: &str| {
-            setup
-                .store(
-                    "leases/kube-system/apiserver-a",
-                    json!({"spec": {"holderIdentity": identity}}),
-                )
-                .await
-        };
-        start_api_server("first").await;
-        setup.put("/registry/secrets/shop/only", "k8s:enc:aescbc:v1:key1:text").await;
-        setup.remove("secrets").await;
-        setup.undo("secrets -n shop --dry-run", 0);
-        setup.remove("leases").await;
-        setup.undo("secrets -n shop --dry-run", 0);
-        start_api_server("second").await;
-        setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
-        setup.remove("leases").await;
-        setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
     })
     .await;
 }
@@ -426,10 +349,10 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let incidents = setup.incidents(&[]);
         assert_eq!(
             incidents.iter().map(|(id, _)| *id).collect::<Vec<_>>(),
-            [unrelated_id, incident_id],
+            [incident_id, unrelated_id],
             "{incidents:?}"
         );
-        assert_contains(&incidents[1].1, "deleted 8 objects in 3 namespaces");
+        assert_contains(&incidents[0].1, "deleted 8 objects in 3 namespaces");
         let file = setup.path("backup.db");
         setup.ctl(&["snapshot", "save", &file]);
         assert_eq!(setup.incidents(&["--from", &file]), incidents);
@@ -438,13 +361,17 @@ async fn an_incident_includes_cascading_deletions_but_not_unrelated_changes() {
         let text = setup.undo("namespace/shop --dry-run", 0);
         assert_contains(&text, "create      4");
         assert_contains(&text, "the same incident also deleted 4 objects");
-        setup.assert_undo("crd/widgets.example.com --dry-run", 0, "secret other/owned");
+        setup.assert_undo(
+            &format!("crd/widgets.example.com --dry-run {TRUST}"),
+            0,
+            "secret other/owned",
+        );
         setup.assert_undo(
             &format!("incident/{incident_id} --dry-run -l app=a --only=crds"),
             0,
             "create      1",
         );
-        setup.undo(&format!("incident/{incident_id}"), 0);
+        setup.undo(&format!("incident/{incident_id} {TRUST}"), 0);
         assert_contains(
             &setup.keys("/registry/secrets/default").await.pop_first().unwrap().1.0,
             "deployed",
@@ -527,53 +454,13 @@ async fn one_command_in_many_namespaces_is_one_incident() {
     .await;
 }
 
-/// The garbage collector would delete a PVC whose owner is gone, and the PV controller would then delete the data.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_claim_and_its_volume_are_omitted_if_the_owner_is_deleted_during_the_undo() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        setup.store("deployments/shop/operator", json!({})).await;
-        setup.store("replicasets/shop/db", owned_by("deployments/shop/operator")).await;
-        setup.store_pvc_and_pv("Delete").await;
-        setup.store(PVC, owned_by("replicasets/shop/db")).await;
-        let incident_id = setup.remove("").await;
-        let mut undo = setup.command(&[
-            "undo",
-            &format!("incident/{incident_id}"),
-            "--yes",
-            "--recheck-after=0s",
-        ]);
-        let mut undo =
-            KillOnDrop(undo.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-        eventually("the owner is restored", TIMEOUT, || async {
-            setup.mod_revision("replicasets/shop/db").await.ok_or(String::new())
-        })
-        .await;
-        let delete_revision = setup.remove("replicasets").await;
-        let status = tokio::task::block_in_place(|| undo.0.wait()).unwrap();
-        // On a slow machine, the undo may write the PVC before its owner is deleted.
-        match setup.mod_revision(PVC).await {
-            Some(revision) => assert!(revision < delete_revision),
-            None => assert!(status.code() == Some(3) && !setup.exists(PV).await),
-        }
-
-        // A PVC is restored if its owner is restored in the same transaction.
-        setup.store("statefulsets/shop/db", json!({})).await;
-        setup.store_pvc_and_pv("Delete").await;
-        setup.store(PVC, owned_by("statefulsets/shop/db")).await;
-        setup.undo(&format!("incident/{}", setup.remove("").await), 0);
-        assert_eq!(setup.mod_revision(PV).await, setup.mod_revision("statefulsets/shop/db").await);
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_released_volume_is_reported() {
     with_test_timeout(async {
         let setup = ArchiveFixture::with_shop_namespace().await;
         let restore_point = setup.store_pvc_and_pv("Delete").await;
         setup.remove(PVC).await;
-        let arguments = format!("namespace/shop --at={restore_point} --recheck-after=0s");
+        let arguments = format!("namespace/shop --at={restore_point} --controllers-stopped");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store(PV, volume("Delete", "Released")).await;
         assert_contains(&undo.finish(3), "disk: a controller has deleted the data");
@@ -589,57 +476,11 @@ async fn a_volume_that_is_reclaimed_during_the_prompt_is_not_restored_without_it
         let restore_point = setup.store_pvc_and_pv("Delete").await;
         setup.store(PV, terminating(volume("Delete", "Bound"))).await;
         setup.remove(PVC).await;
-        let arguments = format!("namespace/shop --at={restore_point} --recheck-after=0s");
+        let arguments = format!("namespace/shop --at={restore_point} --controllers-stopped");
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.remove(PV).await;
-        undo.finish(1);
+        assert_contains(&undo.finish(3), "disk: the history does not show");
         assert!(!setup.exists(PV).await);
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn the_recheck_reports_a_lost_volume_and_does_not_rewrite_a_claim() {
-    with_test_timeout(async {
-        for (path, status) in [(PV, 3), (PVC, 1)] {
-            // On a slow machine, the recheck may precede the deletion. Then start over, with a longer delay.
-            for seconds in (1..).map(|attempt| 2_u64.pow(attempt)) {
-                let setup = ArchiveFixture::with_shop_namespace().await;
-                let restore_point = setup.store_pvc_and_pv("Delete").await;
-                setup.remove(PVC).await;
-                let arguments =
-                    format!("namespace/shop --at={restore_point} --yes --recheck-after={seconds}s");
-                let started = std::time::Instant::now();
-                let undo = PausedUndo::start(&setup, &arguments, "wrote 1 key");
-                setup.remove(path).await;
-                if started.elapsed() < Duration::from_secs(seconds) {
-                    undo.finish(status);
-                    assert!(!setup.exists(path).await);
-                    break;
-                }
-            }
-        }
-    })
-    .await;
-}
-
-/// If the undo wrote the StatefulSet first, its controller would create an empty PVC before the old PVC is restored.
-#[tokio::test(flavor = "multi_thread")]
-async fn the_claims_of_an_owned_stateful_set_are_not_written_after_it() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        let stateful_set = "statefulsets/shop/db";
-        setup.store("deployments/shop/operator", json!({})).await;
-        setup.store(stateful_set, owned_by("deployments/shop/operator")).await;
-        setup.store_pvc_and_pv("Delete").await;
-        setup.store(PVC, owned_by(stateful_set)).await;
-        setup.undo(&format!("incident/{}", setup.remove("").await), 0);
-        for path in [PVC, PV] {
-            assert_eq!(setup.mod_revision(path).await, setup.mod_revision(stateful_set).await);
-        }
-        // The undo drops the owner reference, which could make the garbage collector delete the PVC and thus the PV.
-        let (claim, _) = setup.keys(&format!("/registry/{PVC}")).await.pop_first().unwrap().1;
-        assert!(claim.contains(PVC) && !claim.contains("ownerReferences"), "{claim}");
     })
     .await;
 }
@@ -658,34 +499,16 @@ async fn dependents_are_not_written_if_the_write_of_their_owner_or_namespace_fai
         // This object's diff fills the stdout pipe, which blocks the undo between its plan and its writes.
         setup.store("configmaps/other/large", json!({"data": vec!["x".repeat(300); 1000]})).await;
         let arguments =
-            format!("incident/{} --yes --diff --recheck-after=0s", setup.remove("").await);
+            format!("incident/{} --yes --diff --controllers-stopped", setup.remove("").await);
         let undo = PausedUndo::start(&setup, &arguments, "create");
         setup.store("namespaces/shop", terminating(json!({"metadata": {"uid": "new"}}))).await;
         setup.store(chain[0], json!({"metadata": {"uid": "new"}})).await;
-        undo.finish(3);
-        for path in [PVC, PV, chain[1], chain[2]] {
+        let text = undo.finish(3);
+        assert!(!text.contains("kubectl patch"), "the PV has no claim, so it must keep Retain");
+        for path in [PVC, chain[1], chain[2]] {
             assert!(!setup.exists(path).await, "{path}");
         }
         assert!(setup.exists("configmaps/other/large").await);
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_matching_kms_provider_name_does_not_imply_a_matching_key() {
-    with_test_timeout(async {
-        // In KMS v2, a protobuf with the ciphertext (field 1) and the key ID (field 2) follows the provider name.
-        let v2 = |key: &str| format!("k8s:enc:kms:v2:vault:\n\x03a:b\x12\x03{key}");
-        let v1 = "k8s:enc:kms:v1:vault:text".to_owned();
-        for (old, new) in [(v2("old"), v2("new")), (v1.clone(), v1)] {
-            let setup = ArchiveFixture::with_shop_namespace().await;
-            setup.put("/registry/secrets/other/stays", &old).await;
-            setup.put("/registry/secrets/shop/deleted", &old).await;
-            setup.remove("secrets/shop").await;
-            setup.undo("secrets -n shop --dry-run", 0);
-            setup.put("/registry/secrets/other/stays", &new).await;
-            setup.assert_undo("secrets -n shop", 3, "may lack the encryption key");
-        }
     })
     .await;
 }
@@ -767,46 +590,6 @@ async fn a_volume_whose_deletion_is_not_in_the_history_is_omitted_by_default() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn omitting_a_pod_owned_claim_makes_the_undo_incomplete_unless_the_claim_is_ephemeral() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        let pod = json!({"kind": "Pod", "name": "db-1", "uid": "pod"});
-        for (name, status) in [("data-db-1", 3), ("db-1-scratch", 0)] {
-            let path = format!("persistentvolumeclaims/shop/{name}");
-            setup.store(&path, json!({"metadata": {"ownerReferences": [pod]}})).await;
-            setup.remove(&path).await;
-            setup.undo(&format!("pvc/{name} -n shop"), status);
-            assert!(!setup.exists(&path).await);
-        }
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_custom_resource_that_may_own_an_encrypted_object_is_not_deleted() {
-    with_test_timeout(async {
-        let setup = ArchiveFixture::with_shop_namespace().await;
-        let (widget, encrypted) = ("example.com/widgets/shop/new", "k8s:enc:aescbc:v1:key1:x");
-        let restore_point = setup.put("/registry/secrets/shop/older", encrypted).await;
-        setup.store(widget, json!({})).await;
-        setup.put("/registry/secrets/other/newer", encrypted).await;
-        let exact_arguments = format!("namespace/shop --at={restore_point} --exact");
-        setup.assert_undo(&format!("{exact_arguments} --dry-run"), 0, "delete      1");
-
-        setup.put("/registry/secrets/shop/newer", encrypted).await;
-        setup.assert_undo(
-            &exact_arguments,
-            3,
-            "widget new: the garbage collector might also delete encrypted",
-        );
-        assert!(setup.exists(widget).await);
-        setup.undo(&format!("{exact_arguments} --allow-delete=finalizers"), 0);
-        assert!(!setup.exists(widget).await);
-    })
-    .await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_plan_warns_if_overwritten_values_are_not_saved() {
     with_test_timeout(async {
         let setup = ArchiveFixture::new().await;
@@ -814,6 +597,75 @@ async fn the_plan_warns_if_overwritten_values_are_not_saved() {
         setup.delete_prefix("a").await;
         assert!(!setup.undo("key=a --dry-run", 0).contains("not saved"));
         setup.assert_undo("key=a --dry-run --command-name=kubectl", 0, "not saved");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_that_a_running_deletion_removes_after_the_plan_are_shown_and_restored() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop_namespace().await;
+        let [early, late] = ["configmaps/shop/early", "rolebindings/shop/late"];
+        for path in [early, late] {
+            setup.store(path, json!({})).await;
+        }
+        setup.store("namespaces/shop", terminating(json!({}))).await;
+        setup.remove(early).await;
+
+        let undo =
+            PausedUndo::start(&setup, "namespace/shop --controllers-stopped", "still in progress");
+        setup.remove(late).await;
+        assert_contains(&undo.finish(0), "will also:\n  create      1  rolebinding shop/late");
+        assert!(setup.exists(early).await && setup.exists(late).await);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_named_object_goes_back_by_exactly_one_edit() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop_namespace().await;
+        let mut object = owned_by("namespaces/shop");
+        for value in ["v1", "v2", "v3", "v4", "v5", "bad"] {
+            object["data"] = json!(value);
+            setup.store("configmaps/shop/a", object.clone()).await;
+        }
+        object["status"] = json!("later");
+        setup.store("configmaps/shop/a", object).await;
+
+        setup.assert_undo("cm/a -n shop", 1, "--overwrite reverts its last edit");
+        setup.assert_prints(&["show", "cm/a", "-n", "shop"], "v5");
+        let text = setup.undo("cm/a -n shop --overwrite --diff", 0);
+        assert_contains(&text, "shop/a\n  - .data: \"bad\"\n  + .data: \"v5\"\nwrote 1 key");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn encrypted_secrets_do_not_tie_a_revocation_to_a_later_accident() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_shop_namespace().await;
+        let delete_at = async |second: i64, path: &str| {
+            let time = format!("2026-12-20T12:{:02}:{:02}Z", second / 60, second % 60);
+            setup.store("leases/kube-system/clock", json!({"spec": {"renewTime": time}})).await;
+            setup.remove(path).await
+        };
+        setup.store("rolebindings/shop/admin", json!({})).await;
+        setup.store("deployments/shop/front", json!({})).await;
+
+        let revocation = delete_at(0, "rolebindings").await;
+        for number in 1..=4 {
+            setup
+                .put(&format!("/registry/secrets/shop/ci-{number}"), "k8s:enc:aescbc:v1:key:text")
+                .await;
+            delete_at(17 * number, "secrets").await;
+        }
+        delete_at(74, "deployments").await;
+
+        let (_, newest) = &setup.incidents(&[])[0];
+        assert!(newest.contains("deployment") && !newest.contains("rolebinding"), "{newest}");
+        let text = setup.undo(&format!("incident/{revocation} --dry-run {TRUST}"), 0);
+        assert_contains(&text, "rolebinding shop/admin, deleted at ~2026-12-20T12:00:00Z");
     })
     .await;
 }

@@ -98,8 +98,8 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         undo.stdin.take().unwrap().write_all(b"yes\n").unwrap();
         output.read_to_string(&mut text).unwrap();
         assert!(!undo.wait().unwrap().success(), "{text}");
-        assert_contains(&text, "a/2: written by a client since the plan");
-        assert_contains(&text, "a/3: the cluster has changed since the plan");
+        assert_contains(&text, "a/2: already recreated with other values");
+        assert_contains(&text, "a/3: the lease has expired");
         let values: Vec<_> = setup
             .keys("a/")
             .await
@@ -118,7 +118,7 @@ async fn a_key_written_after_the_plan_is_not_overwritten() {
         let planned_at_flag = format!("--planned-at={}", plan["plannedAt"]);
         setup.assert_fails(
             &[&undo[..], &["--yes", &planned_at_flag]].concat(),
-            "b/2: written by a client",
+            "b/2: the cluster has changed since the plan",
         );
         let values: Vec<_> = setup.keys("b/").await.into_values().map(|(value, _)| value).collect();
         assert_eq!(values, ["old", "new"]);
@@ -185,6 +185,11 @@ async fn sequential_deletions_are_one_incident_and_compacted_ones_need_a_snapsho
         setup.assert_prints(
             &["undo", "prefix=a/", "--dry-run"],
             &format!("The undo goes back to revision {before_incident}:"),
+        );
+
+        setup.assert_prints(
+            &["undo", "prefix=a/", "--dry-run"],
+            "have no timestamps, and may be unrelated",
         );
 
         let post_incident_file = setup.path("late.db");

@@ -27,7 +27,7 @@ export async function deleted(key, signal) {
 export async function undo(key, signal) {
   const version = await deleted(key, signal);
   const plan = h("pre", { tabindex: 0 }, version?.plan ?? "The archive has no deletion of this key.");
-  if (!version?.canUndo) return openDialog("This key cannot be restored", "", "Close", plan).then(() => false);
+  if (!version?.canUndo) return openDialog("This key cannot be restored here", "", "Close", plan).then(() => false);
   return openDialog("Undo the deletion?", "", "Undo", plan, false, (_, report, closed) =>
     store.compareAndSwap(key, { ...store.MISSING, lease: version.lease }, version.bytes, report, closed),
   );

@@ -11,12 +11,12 @@ use metastore_proto::etcdserverpb::{MemberListRequest, MemberListResponse};
 use metastore_proto::rpc;
 use metastore_proto::v1::archiver_client::ArchiverClient;
 use metastore_proto::v1::{ArchivedVersion, Lookup, LookupsRequest, ReportRequest, ReportResponse};
+use metastore_undo_planner::kubernetes::Registry;
 use tokio::time::{sleep, timeout};
 
 use super::state::Archiver;
 use crate::cluster::{Cluster, RpcError};
 use crate::format::History;
-use crate::kubernetes::Registry;
 use crate::selection::Selection;
 use crate::source::Source;
 use crate::timeline::Timeline;

@@ -1,5 +1,7 @@
 //! The reasons why a plan skips a key.
 
+#![allow(missing_docs, reason = "each constant's text documents it")]
+
 /// Why keys are skipped. The text is printed after the keys, and must suit one key or many.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reason {
@@ -12,7 +14,7 @@ const fn benign(text: &'static str) -> Reason {
     Reason { is_omission: false, text }
 }
 
-pub const fn omit(text: &'static str) -> Reason {
+pub(crate) const fn omit(text: &'static str) -> Reason {
     Reason { is_omission: true, text }
 }
 
@@ -23,8 +25,13 @@ pub const WAS_TERMINATING: Reason = benign("already terminating at the restore p
 pub const DIFFERS: Reason = benign("changed since the restore point; use --overwrite to revert");
 pub const RECREATED: Reason = benign("already recreated with the same content");
 pub const OWNED_BY_POD: Reason = benign("owned by a Pod that is gone");
+pub const KEEPS_RETAIN: Reason = benign("an undo never changes the policy Retain; use kubectl");
 
+pub const UNCONFIRMED: Reason =
+    omit("the cluster has changed since the plan; repeat the undo to see a new plan");
 pub const BARE_POD: Reason = omit("not managed by a controller; use --with=pods to restore");
+pub const UNFINISHED_JOB: Reason =
+    omit("unfinished at the restore point, so it would run again; use --with=jobs to restore");
 pub const NO_LABELS: Reason = omit("the labels are encrypted, so --selector cannot be applied");
 pub const LEASED: Reason =
     omit("attached to a lease, so possibly a lock; use --with-leases to include");
@@ -35,6 +42,12 @@ pub const CHANGED_AGAIN: Reason =
     omit("changed again later; --overwrite discards those changes, too");
 pub const WOULD_TERMINATE: Reason = omit(
     "was terminating before the undo, and a revert never marks objects for deletion; use kubectl delete",
+);
+pub const IRREVERSIBLE: Reason = omit(
+    "a field that cannot be changed back has changed, such as a binding, a size or a Pod CIDR; use kubectl",
+);
+pub const CANNOT_MERGE: Reason = omit(
+    "the old fields cannot be combined with the live status, whose format differs or is unknown; `show` prints the manifest for kubectl",
 );
 
 pub const NO_OWNER: Reason =
@@ -48,25 +61,22 @@ pub const MAY_HAVE_DEPENDENTS: Reason = omit(
 );
 pub const NOT_EMPTY: Reason = omit("not empty: the undo does not delete all of the contents");
 
-pub const NO_CLAIM: Reason =
-    omit("the claim will not exist, and a volume is restored only with its claim");
-pub const RECLAIMED: Reason =
-    omit("a controller has deleted the data; restore it from a backup of the volume");
+pub const RECLAIMED: Reason = omit(
+    "a controller has deleted the data, or is deleting it; restore it from a backup of the volume",
+);
 pub const MAYBE_RECLAIMED: Reason = omit(
     "the history does not show whether a controller has deleted the data; check the disks, and use --with-unchecked",
 );
 pub const SCALED_DOWN: Reason = omit("the StatefulSet was being scaled down; use an earlier --at");
-pub const DISK_IN_USE: Reason = omit("another volume now uses the disk");
 pub const VOLUME_TAKEN: Reason = omit("the volume belongs to another claim now");
-pub const WOULD_RECLAIM: Reason = omit("a controller would delete the data on the volume");
 pub const STILL_CLAIMED: Reason = omit("the claim will still exist");
-pub const STORAGE_CHANGE: Reason = omit(
-    "restoring would rebind or resize the volume, or set its reclaim policy to Delete; use kubectl",
-);
 pub const WOULD_SCALE_DOWN: Reason =
     omit("with fewer replicas, the retention policy would delete claims");
-pub const ADDRESS_TAKEN: Reason = omit(
-    "another Service now uses the cluster IP or node port; `show` prints the manifest for kubectl",
+pub const ALLOCATED: Reason = omit(
+    "another object now has the cluster IP, node port, Pod CIDR, disk or device; `show` prints the manifest for kubectl",
+);
+pub const NO_BACKEND: Reason = omit(
+    "the webhook's Service has no ready endpoint, so it would reject every request; repeat the undo when its Pods are ready",
 );
 
 pub const UNKNOWN_ENCRYPTION_KEY: Reason = omit(
@@ -85,7 +95,8 @@ pub const VERSION_IN_USE: Reason =
     omit("objects may be stored in a version that the restored CRD would lack");
 pub const NO_WEBHOOK: Reason = omit("the Service of the conversion webhook is gone");
 pub const UNCHECKED: Reason = omit(
-    "cannot be checked, because values are encrypted or in CBOR; use --with-unchecked to include",
+    "cannot be checked, because values are encrypted or in CBOR; use point-in-time recovery, or --with-unchecked to include",
 );
-pub const UNCHECKED_STORAGE: Reason =
-    omit("cannot be checked, because volumes or claims are encrypted");
+pub const ENCRYPTED: Reason = omit(
+    "the objects that the undo must check are encrypted or unreadable; use point-in-time recovery (`export`)",
+);

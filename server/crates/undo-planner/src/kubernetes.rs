@@ -1,8 +1,11 @@
-//! Reads Kubernetes objects as the API server stores them.
+//! Reads and edits Kubernetes objects as the API server stores them.
 
+mod edit;
 mod protobuf;
+mod volume;
 
 use std::borrow::Cow;
+use std::cell::OnceCell;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::Read;
 
@@ -12,8 +15,10 @@ use prost::Message;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-pub use self::protobuf::reserve_node_ports;
-use crate::text::{SECOND_MS, printable};
+pub(crate) use self::protobuf::reserve_node_ports;
+pub(crate) use self::volume::Fate;
+pub use self::volume::{Volume, VolumeHistory};
+use crate::text::printable;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
@@ -24,19 +29,22 @@ const CBOR: &[u8] = b"\xd9\xd9\xf7";
 /// The API server's limit on the size of a decompressed value.
 const INFLATED_BYTES_MAX: u64 = (1536 - 64) << 10;
 
+/// The resource of Namespaces, as it appears in keys.
 pub const NAMESPACES: &str = "namespaces";
+/// The resource of CustomResourceDefinitions.
 pub const CRDS: &str = "apiextensions.k8s.io/customresourcedefinitions";
-pub const SERVICES: &str = "services/specs";
 /// The API server's allocation bitmaps.
 pub const RANGE_ALLOCATIONS: &str = "ranges";
-pub const CLAIMS: &str = "persistentvolumeclaims";
+/// The resource of PVs.
 pub const VOLUMES: &str = "persistentvolumes";
-/// A VolumeSnapshot binds to a VolumeSnapshotContent as a PVC binds to a PV, and the same rules apply to both pairs. In
-/// this crate, *claim* means a PVC or VolumeSnapshot, and *volume* means a PV or VolumeSnapshotContent.
-pub const SNAPSHOT_CLAIMS: &str = "snapshot.storage.k8s.io/volumesnapshots";
+/// A VolumeSnapshot binds to a VolumeSnapshotContent as a PVC binds to a PV, and the same rules
+/// apply to both pairs. *Claim* means a PVC or VolumeSnapshot, and *volume* a PV or this resource.
 pub const SNAPSHOT_VOLUMES: &str = "snapshot.storage.k8s.io/volumesnapshotcontents";
-/// The name prefix of the API servers' identity Leases.
-pub const API_SERVER_LEASES: &str = "kube-system/apiserver-";
+pub(crate) const SNAPSHOT_CLAIMS: &str = "snapshot.storage.k8s.io/volumesnapshots";
+pub(crate) const CLAIMS: &str = "persistentvolumeclaims";
+pub(crate) const SERVICES: &str = "services/specs";
+pub(crate) const IP_ADDRESSES: &str = "ipaddresses";
+pub(crate) const NODES: &str = "minions";
 
 const AGGREGATOR: &str = "clusterrole-aggregation-controller";
 /// The field managers of Kubernetes itself.
@@ -82,26 +90,24 @@ pub struct Registry(pub String);
 pub struct ObjectKey<'a> {
     /// As in the key: `secrets`, `services/specs`, or `example.com/parcels`.
     pub resource: &'a str,
+    /// `None` if the object is cluster-scoped.
     pub namespace: Option<&'a str>,
+    /// The object's name.
     pub name: &'a str,
 }
 
 impl Registry {
+    /// Takes the `--etcd-prefix` of the API server.
     pub fn new(prefix: &str) -> Self {
         Self(format!("{}/", prefix.trim_end_matches('/')))
     }
 
-    /// Rejects a Kubernetes object outside this prefix, because an undo would treat it as a plain key, without checks.
-    pub fn check_prefix(&self, pair: &KeyValue) -> anyhow::Result<()> {
-        anyhow::ensure!(
-            pair.key.starts_with(self.0.as_bytes()) || !has_magic(&pair.value),
-            "{} is a Kubernetes object outside {}: set --kubernetes-prefix to the API server's --etcd-prefix",
-            String::from_utf8_lossy(&pair.key),
-            self.0
-        );
-        Ok(())
+    /// Returns the key of kube-controller-manager's leader Lease.
+    pub fn leader_lease_key(&self) -> Bytes {
+        self.key("leases", "kube-system/kube-controller-manager")
     }
 
+    /// Returns an object's key. `name` includes the namespace.
     pub fn key(&self, resource: &str, name: &str) -> Bytes {
         format!("{}{resource}/{name}", self.0).into()
     }
@@ -140,73 +146,35 @@ impl Registry {
                 serde_json::from_slice(&plain).ok()?;
             (api_version, printable(kind.as_bytes()), Some(metadata))
         };
-        Some(Object { name, api_version, kind, metadata, plain })
+        Some(Object { pair, name, api_version, kind, metadata, plain, json: OnceCell::new() })
+    }
+
+    /// Returns an object of which only the key is known.
+    pub(crate) fn unreadable<'a>(&self, pair: &'a KeyValue) -> Option<Object<'a>> {
+        let name = self.parse_key(&pair.key)?;
+        let (api_version, metadata, plain, json) = Default::default();
+        Some(Object { pair, name, api_version, kind: name.kind(), metadata, plain, json })
+    }
+
+    /// Whether a value looks as if the API server wrote it, even if it cannot be decoded.
+    pub fn is_kubernetes_value(&self, pair: &KeyValue) -> bool {
+        has_magic(&pair.value) || self.object(pair).is_some()
     }
 
     /// Whether this is an object that is marked for deletion.
     pub fn is_terminating(&self, pair: &KeyValue) -> bool {
-        self.object(pair).is_some_and(|object| object.deletion_ms().is_some())
+        self.object(pair).is_some_and(|object| object.is_terminating())
     }
 
     /// Hashes a value, ignoring the fields that controllers update routinely. The hash is valid only in this process.
     pub fn fingerprint(&self, pair: &KeyValue) -> u64 {
         let mut hasher = DefaultHasher::new();
-        match self.object(pair).filter(Object::is_readable) {
+        match self.object(pair).filter(Object::can_be_checked) {
             Some(object) => (object.uid(), object.user_fields()).hash(&mut hasher),
             None => pair.value.hash(&mut hasher),
         }
         hasher.finish()
     }
-
-    pub fn lease_holder(&self, pair: &KeyValue) -> Option<String> {
-        self.object(pair)?.json()["spec"]["holderIdentity"].as_str().map(str::to_owned)
-    }
-
-    /// Returns the key of the PV that a PVC is bound to, or of a VolumeSnapshot's VolumeSnapshotContent.
-    pub fn bound_volume_key(&self, claim: &Object) -> Option<Bytes> {
-        let (resource, path) = match claim.name.resource {
-            CLAIMS => (VOLUMES, "/spec/volumeName"),
-            SNAPSHOT_CLAIMS => (SNAPSHOT_VOLUMES, "/status/boundVolumeSnapshotContentName"),
-            _ => return None,
-        };
-        let claim = claim.json();
-        Some(self.key(resource, claim.pointer(path)?.as_str().filter(|name| !name.is_empty())?))
-    }
-
-    /// Returns the state of a PV or VolumeSnapshotContent. `None` if the object has another kind or cannot be decoded.
-    pub fn volume(&self, object: &Object) -> Option<Volume> {
-        let (claim_resource, reference, policy) = match object.name.resource {
-            VOLUMES => (CLAIMS, "claimRef", "persistentVolumeReclaimPolicy"),
-            SNAPSHOT_VOLUMES => (SNAPSHOT_CLAIMS, "volumeSnapshotRef", "deletionPolicy"),
-            _ => return None,
-        };
-        let json = object.is_readable().then(|| object.json())?;
-        let (spec, phase) = (&json["spec"], &json["status"]["phase"]);
-        let claim = || {
-            let text = |name| spec[reference][name].as_str().filter(|text| !text.is_empty());
-            let key =
-                self.key(claim_resource, &format!("{}/{}", text("namespace")?, text("name")?));
-            Some((key, text("uid")?.to_owned()))
-        };
-        let (driver, handle) = (&spec["csi"]["driver"], &spec["csi"]["volumeHandle"]);
-        Some(Volume {
-            claim: claim(),
-            deletes_data: spec[policy] == "Delete" || spec[policy] == "Recycle",
-            is_released: phase == "Released" || phase == "Failed",
-            csi_handle: handle.is_string().then(|| format!("{driver} {handle}")),
-        })
-    }
-}
-
-/// The fields of a PV or VolumeSnapshotContent that decide whether a controller deletes its data.
-pub struct Volume {
-    /// The key and the UID of the bound PVC or VolumeSnapshot.
-    pub claim: Option<(Bytes, String)>,
-    /// Whether the data is deleted when the claim is gone.
-    pub deletes_data: bool,
-    pub is_released: bool,
-    /// The CSI driver and its handle.
-    pub csi_handle: Option<String>,
 }
 
 impl<'a> ObjectKey<'a> {
@@ -214,7 +182,7 @@ impl<'a> ObjectKey<'a> {
     pub fn plural(&self) -> &'a str {
         match self.resource {
             SERVICES => "services",
-            "minions" => "nodes",
+            NODES => "nodes",
             "controllers" => "replicationcontrollers",
             "ingress" => "ingresses",
             resource => resource.rsplit('/').next().unwrap_or(resource),
@@ -259,11 +227,11 @@ impl<'a> ObjectKey<'a> {
     pub fn is_transient(&self) -> bool {
         let runtime_state = ["pods", "events", "leases", "endpointslices", "services/endpoints"];
         runtime_state.contains(&self.resource)
-            || ["masterleases", "peerserverleases", "ipaddresses"].contains(&self.resource)
+            || ["masterleases", "peerserverleases", IP_ADDRESSES].contains(&self.resource)
     }
 
     /// Whether a controller puts this object into every namespace.
-    pub fn exists_in_every_namespace(&self) -> bool {
+    pub(crate) fn exists_in_every_namespace(&self) -> bool {
         [("serviceaccounts", "default"), ("configmaps", "kube-root-ca.crt")]
             .contains(&(self.resource, self.name))
     }
@@ -275,32 +243,72 @@ impl<'a> ObjectKey<'a> {
     }
 
     /// Whether this is a custom resource, a CRD or an APIService.
-    pub fn is_extension(&self) -> bool {
+    pub(crate) fn is_extension(&self) -> bool {
         self.resource.contains('.')
     }
 
+    /// Whether deleting this object deletes the objects in it.
     pub fn is_namespace_or_crd(&self) -> bool {
         [NAMESPACES, CRDS].contains(&self.resource)
     }
 
+    /// Whether this is a PVC or a VolumeSnapshot.
     pub fn is_claim(&self) -> bool {
         [CLAIMS, SNAPSHOT_CLAIMS].contains(&self.resource)
     }
 
+    /// Whether this is a PV or a VolumeSnapshotContent.
     pub fn is_volume(&self) -> bool {
-        [VOLUMES, SNAPSHOT_VOLUMES].contains(&self.resource)
+        self.policy_field().is_some()
+    }
+
+    /// Returns the field of a volume's `spec` that can be `Retain`.
+    pub(crate) fn policy_field(&self) -> Option<&'static str> {
+        match self.resource {
+            VOLUMES => Some("persistentVolumeReclaimPolicy"),
+            SNAPSHOT_VOLUMES => Some("deletionPolicy"),
+            _ => None,
+        }
+    }
+
+    /// Whether the object only holds data: it has no status, and no built-in controller acts on it.
+    pub(crate) fn is_data(&self) -> bool {
+        ["secrets", "configmaps"].contains(&self.resource)
+    }
+
+    pub(crate) fn is_webhook(&self) -> bool {
+        ["mutatingwebhookconfigurations", "validatingwebhookconfigurations"]
+            .contains(&self.resource)
+    }
+
+    /// Whether this is an RBAC object, an admission webhook or an admission policy.
+    pub(crate) fn controls_access(&self) -> bool {
+        ["roles", "rolebindings", "clusterroles", "clusterrolebindings"].contains(&self.resource)
+            || self.is_webhook()
+            || !self.is_extension() && self.resource.contains("admissionpolic")
+    }
+
+    pub(crate) fn may_share_allocations(&self) -> bool {
+        ![SERVICES, NODES].contains(&self.resource)
     }
 }
 
+/// A stored object.
 #[derive(Debug)]
 pub struct Object<'a> {
+    /// The key and the value.
+    pub pair: &'a KeyValue,
+    /// The parsed key.
     pub name: ObjectKey<'a>,
+    /// The version in which the object is stored; empty if it is unreadable.
     pub api_version: String,
+    /// The kind or, if the object is unreadable, the resource.
     pub kind: String,
     /// `None` if the value is encrypted, or CBOR.
     metadata: Option<Metadata>,
     /// The decompressed value.
     plain: Cow<'a, [u8]>,
+    json: OnceCell<Value>,
 }
 
 impl Object<'_> {
@@ -309,32 +317,42 @@ impl Object<'_> {
         self.name.matches_resource(word) || word.eq_ignore_ascii_case(&self.kind)
     }
 
+    /// Whether the metadata is known.
     pub fn is_readable(&self) -> bool {
         self.metadata.is_some()
     }
 
+    /// Whether all fields are known.
+    pub fn can_be_checked(&self) -> bool {
+        self.is_readable() && !self.json().is_null()
+    }
+
+    /// Whether the object is known to be marked for deletion.
+    pub fn is_terminating(&self) -> bool {
+        self.deletion_ms().is_some()
+    }
+
+    /// Returns the UID, if the object is readable.
     pub fn uid(&self) -> Option<&str> {
         Some(&self.metadata.as_ref()?.uid)
     }
 
+    /// Returns the known owners.
     pub fn owners(&self) -> &[OwnerReference] {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.owner_references)
     }
 
-    /// Returns the value without its owner references, uncompressed. `None` if it is unreadable.
-    pub fn without_owners(&self) -> Option<Vec<u8>> {
-        if let Some(envelope) = self.plain.strip_prefix(PROTOBUF) {
-            // The field path of `Unknown.raw.metadata.ownerReferences`.
-            return Some([PROTOBUF, &protobuf::without_field(envelope, &[2, 1, 13])?].concat());
-        }
-        let mut json = self.json();
-        json.get_mut("metadata")?.as_object_mut()?.remove("ownerReferences");
-        serde_json::to_vec(&json).ok()
+    pub(crate) fn is_unfinished_job(&self) -> bool {
+        let is_final = |condition: &Value| {
+            (condition["type"] == "Complete" || condition["type"] == "Failed")
+                && condition["status"] == "True"
+        };
+        self.name.resource == "jobs" && !items(&self.json()["status"]["conditions"]).any(is_final)
     }
 
     /// Whether a controller created this object because it was missing, and no user has touched it: an empty
     /// ServiceAccount `default`, or an aggregated ClusterRole without its aggregation rule.
-    pub fn is_placeholder(&self) -> bool {
+    pub(crate) fn is_placeholder(&self) -> bool {
         let lacks = |field: &str| self.is_readable() && self.json()[field].is_null();
         match (self.name.resource, self.name.name) {
             ("serviceaccounts", "default") => {
@@ -356,10 +374,12 @@ impl Object<'_> {
                 == "true"
     }
 
+    /// Whether the object has finalizers, or is unreadable.
     pub fn may_have_finalizers(&self) -> bool {
         self.metadata.as_ref().is_none_or(|metadata| !metadata.finalizers.is_empty())
     }
 
+    /// Returns the `creationTimestamp`.
     pub fn created_ms(&self) -> Option<i64> {
         Some(self.metadata.as_ref()?.creation_timestamp?.milliseconds())
     }
@@ -369,6 +389,7 @@ impl Object<'_> {
         Some(self.metadata.as_ref()?.deletion_timestamp?.milliseconds())
     }
 
+    /// Returns the `managedFields`.
     pub fn managers(&self) -> &[FieldManager] {
         self.metadata.as_ref().map_or(&[], |metadata| &metadata.managed_fields)
     }
@@ -382,18 +403,20 @@ impl Object<'_> {
     }
 
     /// Returns the object as the API server would show it, or `Null` if it is unreadable.
-    pub fn json(&self) -> Value {
-        let json = match self.plain.strip_prefix(PROTOBUF) {
-            Some(envelope) => field(envelope, 2)
-                .and_then(|message| protobuf::to_json(&self.api_version, &self.kind, message)),
-            None => serde_json::from_slice(&self.plain).ok(),
-        };
-        json.filter(Value::is_object).unwrap_or_default()
+    pub fn json(&self) -> &Value {
+        self.json.get_or_init(|| {
+            let json = match self.plain.strip_prefix(PROTOBUF) {
+                Some(envelope) => field(envelope, 2)
+                    .and_then(|message| protobuf::to_json(&self.api_version, &self.kind, message)),
+                None => serde_json::from_slice(&self.plain).ok(),
+            };
+            json.filter(Value::is_object).unwrap_or_default()
+        })
     }
 
     /// Returns the fields that users set: labels, annotations, and everything outside `metadata` and `status`.
     pub fn user_fields(&self) -> Value {
-        let Value::Object(mut fields) = self.json() else { return Value::Null };
+        let Value::Object(mut fields) = self.json().clone() else { return Value::Null };
         fields.remove("status");
         let metadata = fields.remove("metadata").unwrap_or_default();
         let mut annotations = metadata["annotations"].as_object().cloned().unwrap_or_default();
@@ -403,24 +426,61 @@ impl Object<'_> {
         json!([fields, metadata["labels"], annotations])
     }
 
-    /// Returns the cluster IPs and the node ports of a Service.
-    pub fn addresses(&self) -> (Vec<String>, Vec<u64>) {
+    pub(crate) fn cluster_ips(&self) -> Vec<String> {
+        if self.name.resource != SERVICES {
+            return Vec::new();
+        }
         let spec = &self.json()["spec"];
-        let list = |name: &str| spec[name].as_array().into_iter().flatten();
-        let ips = list("clusterIPs").chain([&spec["clusterIP"]]).filter_map(Value::as_str);
-        let ports =
-            list("ports").map(|port| &port["nodePort"]).chain([&spec["healthCheckNodePort"]]);
-        (
-            ips.filter(|ip| !["", "None"].contains(ip)).map(str::to_owned).collect(),
-            ports.filter_map(Value::as_u64).filter(|port| *port > 0).collect(),
-        )
+        let ips = items(&spec["clusterIPs"]).chain([&spec["clusterIP"]]).filter_map(Value::as_str);
+        ips.filter(|ip| !["", "None"].contains(ip)).map(str::to_owned).collect()
     }
+
+    pub(crate) fn node_ports(&self) -> Vec<u64> {
+        if self.name.resource != SERVICES {
+            return Vec::new();
+        }
+        let spec = &self.json()["spec"];
+        let ports = items(&spec["ports"]).map(|port| &port["nodePort"]);
+        let ports = ports.chain([&spec["healthCheckNodePort"]]).filter_map(Value::as_u64);
+        ports.filter(|port| *port > 0).collect()
+    }
+
+    /// Returns the values that Kubernetes gives to only one object. `None` if they are unknown.
+    pub(crate) fn allocations(&self) -> Option<Vec<String>> {
+        let field = |path| self.json().pointer(path).unwrap_or(&Value::Null);
+        let values = match self.name.resource {
+            SERVICES => {
+                let ports = self.node_ports().into_iter().map(|port| port.to_string());
+                self.cluster_ips().into_iter().chain(ports).collect()
+            }
+            NODES => {
+                let cidrs = items(field("/spec/podCIDRs")).chain([field("/spec/podCIDR")]);
+                cidrs.filter_map(Value::as_str).map(str::to_owned).collect()
+            }
+            VOLUMES => {
+                let handle = field("/spec/csi/volumeHandle").as_str();
+                Vec::from_iter(
+                    handle.map(|handle| format!("{} {handle}", field("/spec/csi/driver"))),
+                )
+            }
+            "resourceclaims" => items(field("/status/allocation/devices/results"))
+                .map(|used| format!("{} {} {}", used["driver"], used["pool"], used["device"]))
+                .collect(),
+            _ => return Some(Vec::new()),
+        };
+        self.can_be_checked().then_some(values)
+    }
+}
+
+/// Iterates over a JSON list, which may be missing.
+pub(crate) fn items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 /// The outer encoding of a value. Whether the API server can decode it depends on the API server's version and
 /// configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Encoding {
+pub(crate) enum Encoding {
     Plain,
     Compressed,
     Cbor,
@@ -429,6 +489,10 @@ pub enum Encoding {
 }
 
 impl Encoding {
+    pub fn is_encrypted(&self) -> bool {
+        matches!(self, Self::Encrypted(_))
+    }
+
     /// Whether the encryption key is unidentifiable: KMS v1 stores only the provider name.
     pub fn lacks_key_id(&self) -> bool {
         matches!(self, Self::Encrypted(name) if name.starts_with(KMS_V1))
@@ -505,13 +569,17 @@ struct Metadata {
     managed_fields: Vec<FieldManager>,
 }
 
+/// `OwnerReference`.
 #[derive(PartialEq, Message, Deserialize)]
 #[serde(default)]
 pub struct OwnerReference {
+    /// The owner's kind.
     #[prost(string, tag = "1")]
     pub kind: String,
+    /// The owner's name.
     #[prost(string, tag = "3")]
     pub name: String,
+    /// The owner's UID.
     #[prost(string, tag = "4")]
     pub uid: String,
 }
@@ -520,15 +588,19 @@ pub struct OwnerReference {
 #[derive(PartialEq, Message, Deserialize)]
 #[serde(default)]
 pub struct FieldManager {
+    /// The client's name.
     #[prost(string, tag = "1")]
     pub manager: String,
+    /// When it last changed a field.
     #[prost(message, optional, tag = "4")]
     pub time: Option<Time>,
+    /// Such as `status`; empty for the object itself.
     #[prost(string, tag = "8")]
     pub subresource: String,
 }
 
 impl FieldManager {
+    /// Whether the client is part of Kubernetes.
     pub fn is_controller(&self) -> bool {
         CONTROLLERS.contains(&&self.manager[..])
     }
@@ -543,8 +615,9 @@ pub struct Time {
 }
 
 impl Time {
+    /// Returns the Unix time in milliseconds.
     pub fn milliseconds(self) -> i64 {
-        self.seconds.saturating_mul(SECOND_MS)
+        self.seconds.saturating_mul(1000)
     }
 }
 

@@ -1,16 +1,17 @@
-//! Converts built-in objects from protobuf to JSON, and updates the API server's bitmap of node ports.
+//! Converts built-in objects from protobuf to JSON, and replaces their fields.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
 use metastore_proto::encoded_field_bytes;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use serde_json::{Map, Value, json};
 
 /// The web UI's table of field names. `.ci/scripts/kubernetes-fields.py` writes it and explains its format.
-const FIELD_TABLE: &str = include_str!("../../../crates/gateway/ui/kubernetes.txt");
+const FIELD_TABLE: &str = include_str!("../../../gateway/ui/kubernetes.txt");
 const DEPTH_MAX: usize = 64;
 
 struct Field {
@@ -23,7 +24,7 @@ struct Field {
     collection: Option<char>,
 }
 
-static MESSAGES: LazyLock<HashMap<&str, HashMap<u32, Field>>> = LazyLock::new(|| {
+static MESSAGES: LazyLock<HashMap<&'static str, HashMap<u32, Field>>> = LazyLock::new(|| {
     let message = |line: &'static str| {
         let (message, fields) = line.split_once(' ').unwrap_or((line, ""));
         let package = message.rsplit_once('.').map_or("", |(package, _)| package);
@@ -75,21 +76,25 @@ fn fields(mut bytes: &[u8]) -> Option<Vec<(u32, WireValue<'_>)>> {
     Some(fields)
 }
 
-/// Converts an object to JSON. Unknown fields are keyed by field number.
-pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
+/// Returns the name of a kind in the table. Other versions of a kind have nearly the same fields.
+pub fn message_name(api_version: &str, kind: &str) -> Option<&'static str> {
     let (group, version) = api_version.split_once('/').unwrap_or(("core", api_version));
     let group = group.split('.').next()?;
-    let exact_name = format!("{group}.{version}.{kind}");
-    // Other versions of a kind have nearly the same fields.
+    if let Some((name, _)) = MESSAGES.get_key_value(&format!("{group}.{version}.{kind}")[..]) {
+        return Some(name);
+    }
+
     let (prefix, suffix) = (format!("{group}."), format!(".{kind}"));
-    let other_version = || {
-        MESSAGES.keys().filter(|name| name.starts_with(&prefix) && name.ends_with(&suffix)).min()
-    };
-    let name = if MESSAGES.contains_key(&exact_name[..]) {
-        &exact_name[..]
-    } else {
-        other_version().map_or("", |name| *name)
-    };
+    MESSAGES
+        .keys()
+        .filter(|name| name.starts_with(&prefix) && name.ends_with(&suffix))
+        .min()
+        .copied()
+}
+
+/// Converts an object to JSON. Unknown fields are keyed by field number.
+pub fn to_json(api_version: &str, kind: &str, bytes: &[u8]) -> Option<Value> {
+    let name = message_name(api_version, kind).unwrap_or_default();
     let mut object =
         Map::from_iter([("apiVersion".into(), json!(api_version)), ("kind".into(), json!(kind))]);
     add_fields(&mut object, bytes, name, 0)?;
@@ -173,24 +178,56 @@ fn convert(raw: WireValue, kind: &str, depth: usize) -> Option<Value> {
     })
 }
 
-/// Removes a nested field from a message. `path` lists field numbers, outermost first.
-pub fn without_field(mut message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
-    let mut output = Vec::new();
+/// Returns the field numbers that lead from the `runtime.Unknown` envelope to a named field.
+pub fn field_path(mut message: &'static str, names: &[&str]) -> Option<Vec<u32>> {
+    let mut path = vec![2];
+    for name in names {
+        let (number, field) =
+            MESSAGES.get(message)?.iter().find(|(_, field)| field.name == *name)?;
+        path.push(*number);
+        message = &field.kind;
+    }
+    Some(path)
+}
+
+/// Splits a message into its fields, each with its number and all of its bytes.
+fn split(mut message: &[u8]) -> Option<Vec<(u32, &[u8])>> {
+    let mut fields = Vec::new();
     while !message.is_empty() {
         let start = message;
         let (number, wire_type) = decode_key(&mut message).ok()?;
         skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?;
-        let field = &start[..start.len() - message.len()];
-        match path {
-            [last] if *last == number => {}
-            [first, rest @ ..] if *first == number => {
-                let inner = without_field(encoded_field_bytes(field, number)?, rest)?;
-                prost::encoding::bytes::encode(number, &inner, &mut output);
-            }
-            _ => output.extend_from_slice(field),
-        }
+        fields.push((number, &start[..start.len() - message.len()]));
     }
-    Some(output)
+    Some(fields)
+}
+
+/// Returns all occurrences of a nested field, with their keys.
+pub fn raw_field(message: &[u8], path: &[u32]) -> Option<Vec<u8>> {
+    let (first, rest) = path.split_first()?;
+    if !rest.is_empty() {
+        return raw_field(encoded_field_bytes(message, *first)?, rest);
+    }
+    let fields = split(message)?.into_iter().filter(|(number, _)| number == first);
+    Some(fields.flat_map(|(_, field)| field).copied().collect())
+}
+
+/// Replaces all occurrences of a nested field with `replacement`, which includes the keys.
+pub fn replace_field(message: &[u8], path: &[u32], replacement: &[u8]) -> Option<Vec<u8>> {
+    let (first, rest) = path.split_first()?;
+    let mut new = Vec::new();
+    if rest.is_empty() {
+        new.extend_from_slice(replacement);
+    } else {
+        let inner = replace_field(encoded_field_bytes(message, *first)?, rest, replacement)?;
+        prost::encoding::bytes::encode(*first, &inner, &mut new);
+    }
+
+    let mut fields = split(message)?;
+    fields.retain(|(number, _)| number != first);
+    fields.push((*first, &new));
+    fields.sort_by_key(|(number, _)| *number);
+    Some(fields.into_iter().flat_map(|(_, field)| field).copied().collect())
 }
 
 /// A Kubernetes `runtime.Unknown` message that wraps a `RangeAllocation`.
@@ -214,8 +251,8 @@ struct RangeAllocation {
     bitmap: Vec<u8>,
 }
 
-/// Marks `ports` as allocated in a stored bitmap. Returns `None` if the bitmap cannot be decoded or would not change.
-pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Vec<u8>> {
+/// Marks `ports` as allocated in a stored bitmap. `None` if the bitmap cannot be decoded.
+pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Bytes> {
     let mut envelope =
         Envelope::decode(super::inflate(value)?.strip_prefix(super::PROTOBUF)?).ok()?;
     let RangeAllocation { range, bitmap, .. } = &mut envelope.allocation;
@@ -233,5 +270,8 @@ pub fn reserve_node_ports(value: &[u8], ports: &[u64]) -> Option<Vec<u8>> {
         bitmap[offset / 8] |= 1 << (offset % 8);
     }
     bitmap.reverse();
-    (*bitmap != before).then(|| [super::PROTOBUF, &envelope.encode_to_vec()].concat())
+    if *bitmap == before {
+        return Some(Bytes::copy_from_slice(value));
+    }
+    Some([super::PROTOBUF, &envelope.encode_to_vec()].concat().into())
 }
