@@ -421,6 +421,12 @@ spec:
                     nullable: true
                     pattern: ^([0-9]+|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9:.]+(Z|[-+][0-9]{2}:[0-9]{2}))$
                     type: string
+                  controllersStopped:
+                    default: false
+                    description: >-
+                      States that every kube-controller-manager is stopped, for a control plane whose
+                      leader Lease cannot stop them.
+                    type: boolean
                   dryRun:
                     default: false
                     description: Only reports the plan in `status.undo`, without writing any keys.

@@ -331,6 +331,9 @@ struct Undo {
     /// Write encrypted Kubernetes values even if no current value uses their encryption key.
     #[arg(long)]
     trust_encryption_keys: bool,
+    /// You have stopped every kube-controller-manager, so the undo need not stop them.
+    #[arg(long)]
+    controllers_stopped: bool,
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -581,6 +584,7 @@ impl Plugin {
             with: options.with,
             without: options.without,
             trust_encryption_keys: options.trust_encryption_keys,
+            controllers_stopped: options.controllers_stopped,
         };
         // Don't compute the diff in a task: a task's status is size-limited and must not contain object data.
         if options.diff {

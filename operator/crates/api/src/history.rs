@@ -153,6 +153,9 @@ pub struct UndoTask {
     /// that key will fail to list their resource.
     #[serde(default)]
     pub trust_encryption_keys: bool,
+    /// States that every kube-controller-manager is stopped, for a control plane whose leader Lease cannot stop them.
+    #[serde(default)]
+    pub controllers_stopped: bool,
 }
 
 impl UndoTask {
@@ -177,6 +180,7 @@ impl UndoTask {
             list("with", &self.with),
             list("without", &self.without),
             self.trust_encryption_keys.then(|| "--trust-encryption-keys".to_owned()),
+            self.controllers_stopped.then(|| "--controllers-stopped".to_owned()),
         ];
         flags.into_iter().flatten().collect()
     }
