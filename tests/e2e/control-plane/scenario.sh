@@ -9,7 +9,7 @@
 #                                etcd machine is lost along the way. From the cutover on, no request
 #                                may fail, and no watch cache may relist
 #   scenario.sh undo             a namespace is deleted and restored: see ../undo/undo.sh
-#   scenario.sh incidents        finds and undoes incidents: see ../undo/incidents.sh
+#   scenario.sh incidents        finds and undoes incidents: see ../undo/incidents.sh and hazards.sh
 #
 #   METASTORE_BIN   the server binary, which may be etcd
 #   SECONDS_MIN     minimum duration of the workload [default: 150 when killing members, otherwise 0]
@@ -146,10 +146,18 @@ output_is() {
 
 apiserver_options=()
 compaction_interval=10s
-# shellcheck source=tests/e2e/undo/undo.sh
-[ "$mode" != undo ] && [ "$mode" != incidents ] || source "$here/../undo/undo.sh"
-# shellcheck source=tests/e2e/undo/incidents.sh
-[ "$mode" != incidents ] || source "$here/../undo/incidents.sh"
+if [ "$mode" = undo ] || [ "$mode" = incidents ]; then
+    # shellcheck source=tests/e2e/undo/control-plane.sh
+    source "$here/../undo/control-plane.sh"
+    # shellcheck source=tests/e2e/undo/undo.sh
+    source "$here/../undo/undo.sh"
+fi
+if [ "$mode" = incidents ]; then
+    # shellcheck source=tests/e2e/undo/incidents.sh
+    source "$here/../undo/incidents.sh"
+    # shellcheck source=tests/e2e/undo/hazards.sh
+    source "$here/../undo/hazards.sh"
+fi
 KUBE_WATCHCACHE_CONSISTENCY_CHECKER=true NODES=0 \
     APISERVER_ARGS="--etcd-compaction-interval=$compaction_interval ${apiserver_options[*]}" \
     "$here/../cluster/up.sh" "$apiserver_store"
@@ -327,7 +335,8 @@ has_compacted() {
     curl -sf ${client_tls[@]+"${client_tls[@]}"} "$(client_url 1)/metrics" |
         awk '$1 == "etcd_debugging_mvcc_compact_revision" { revision = $2 } END { exit !(revision > 1) }'
 }
-eventually "the API server has compacted" has_compacted
+# With the default interval of `incidents`, a restarted API server first compacts after ten minutes.
+[ "$mode" = incidents ] || eventually "the API server has compacted" has_compacted
 if grep -iE 'inconsisten|cache is out of sync' "$LOGS/kube-apiserver.log" >&2; then
     say "the API server found its cache inconsistent with the store"
     exit 1

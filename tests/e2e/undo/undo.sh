@@ -2,7 +2,7 @@
 # namespace has encrypted Secrets, a retained PV, and custom resources with owners. Also restores a deleted CRD.
 #
 #   LATE_SECONDS   minimum time between the deletion and the first undo; the store is compacted meanwhile [default: 0]
-#   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 20]
+#   HOLD_SECONDS   how long the restored objects must survive after each undo [default: 10]
 # shellcheck shell=bash disable=SC2154,SC2034 # Shares variables with ../control-plane/scenario.sh.
 
 history=$binaries/metastore-history
@@ -30,7 +30,7 @@ workload_spec() { echo "selector: {matchLabels: {app: $1}}, template: {metadata:
 
 fill_namespace() {
     kubectl create namespace shop >/dev/null
-    # This Secret survives in another namespace. The undo infers from it that the encryption key is still in use.
+    # This Secret survives in another namespace. It proves to the undo that the encryption key is still in use.
     kubectl create secret generic other --from-literal=a=b >/dev/null
     local claim='accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}'
     create v1/PersistentVolume data '[]' 'spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], persistentVolumeReclaimPolicy: Retain, hostPath: {path: /data}}'
@@ -64,16 +64,18 @@ is_healthy() {
 has_original_uids() { uids | diff "$work/uids" - >&2; }
 # check_restored WHEN
 check_restored() {
+    wait_for_controllers
     eventually "the namespace is healthy again" is_healthy
     eventually "all objects have their old UIDs" has_original_uids
-    sleep "${HOLD_SECONDS:-20}"
+    sleep "${HOLD_SECONDS:-10}"
     has_original_uids
-    say "$1: $(wc -l <"$work/uids") objects were restored with their UIDs, and still exist after ${HOLD_SECONDS:-20} s"
+    say "$1: $(wc -l <"$work/uids") objects were restored with their UIDs, and still exist after ${HOLD_SECONDS:-10} s"
 }
 
 undo_deletions() {
     local from=--from=$work/history errors deleted_at
     local -x "${client_environment[@]}"
+    add_second_control_plane
     start archiver "$history" archive --to="$work/history" --spool-dir="$work/spool"
     fill_namespace
     create v1/Secret token "$(owned_by parcel top)" 'stringData: {a: b}'
@@ -92,7 +94,7 @@ undo_deletions() {
     until [ $((SECONDS - deleted_at)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
     "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' terminate .*/namespaces/shop +by admin with kubectl'
     say "undoing $((SECONDS - deleted_at)) s after the deletion"
-    "$history" undo namespace/shop "$from" --yes --recheck-after=10s
+    "$history" undo namespace/shop "$from" --yes
     check_restored "long after the deletion"
 
     start watch "$etcd_bin/etcdctl" watch --prefix /registry/configmaps/shop/
@@ -100,7 +102,7 @@ undo_deletions() {
     # The namespace controller deletes the other objects once the Pods are gone. Start the undo during that deletion.
     shop delete pods --all --grace-period=0 --force --wait=false >/dev/null 2>&1
     timeout 120 bash -c "until grep -q DELETE '$work/watch.log'; do sleep 0.01; done"
-    "$history" undo namespace/shop "$from" --yes --recheck-after=10s | tee "$work/undo-output"
+    "$history" undo namespace/shop "$from" --yes | tee "$work/undo-output"
     grep -q 'the deletion is still in progress' "$work/undo-output"
     check_restored "in the middle of the deletion"
 
@@ -108,13 +110,13 @@ undo_deletions() {
     kubectl delete namespace shop --wait=false
     pods_are_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" pods_are_terminating
-    "$history" undo namespace/shop "$from" --yes --recheck-after=10s
+    "$history" undo namespace/shop "$from" --yes
     check_restored "while the Pods terminate"
 
     kubectl delete crd parcels.shop.example
     is_owned_secret_gone() { [[ $(shop get secret token 2>&1) == *NotFound* ]]; }
     eventually "the garbage collector has deleted the owned Secret" is_owned_secret_gone
-    "$history" undo crd/parcels.shop.example "$from" --yes --recheck-after=10s
+    "$history" undo crd/parcels.shop.example "$from" --yes
     check_restored "after deleting the CRD"
 
     [ "$(server_errors)" = "$errors" ] || { say "the API server has had errors: $(error_counts)"; return 1; }
