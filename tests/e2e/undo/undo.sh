@@ -72,6 +72,12 @@ check_restored() {
     say "$1: $(wc -l <"$work/uids") objects were restored with their UIDs, and still exist after ${HOLD_SECONDS:-10} s"
 }
 
+# The store compacts so often here that a change can be gone from it before it is in the archive.
+is_archived() { [ "$("$history" status --from="$work/history" -w json | jq '.timelines[-1].revision')" -ge "$1" ]; }
+wait_for_archive() {
+    eventually "the archive is up to date" is_archived "$("$etcd_bin/etcdctl" get / -w json | jq .header.revision)"
+}
+
 undo_deletions() {
     local from=--from=$work/history errors deleted_at
     local -x "${client_environment[@]}"
@@ -92,6 +98,7 @@ undo_deletions() {
     is_compacted() { [[ $("$history" undo namespace/shop --dry-run 2>&1) == *"use --from"* ]]; }
     eventually "the deletion is compacted" is_compacted
     until [ $((SECONDS - deleted_at)) -ge "${LATE_SECONDS:-0}" ]; do sleep 1; done
+    wait_for_archive
     "$history" log namespace/shop "$from" --audit-log="$work/audit.json" | grep -E ' terminate .*/namespaces/shop +by admin with kubectl'
     say "undoing $((SECONDS - deleted_at)) s after the deletion"
     "$history" undo namespace/shop "$from" --yes
@@ -110,12 +117,14 @@ undo_deletions() {
     kubectl delete namespace shop --wait=false
     pods_are_terminating() { [ -n "$(shop get pods -o jsonpath='{.items[*].metadata.deletionTimestamp}')" ]; }
     eventually "the Pods are being deleted" pods_are_terminating
+    wait_for_archive
     "$history" undo namespace/shop "$from" --yes
     check_restored "while the Pods terminate"
 
     kubectl delete crd parcels.shop.example
     is_owned_secret_gone() { [[ $(shop get secret token 2>&1) == *NotFound* ]]; }
     eventually "the garbage collector has deleted the owned Secret" is_owned_secret_gone
+    wait_for_archive
     "$history" undo crd/parcels.shop.example "$from" --yes
     check_restored "after deleting the CRD"
 
