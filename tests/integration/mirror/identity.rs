@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tower::ServiceExt;
 
 use super::*;
-use crate::support::member_id;
+use crate::support::{member_id, wait_for_rejected_put};
 
 const WRONG_CLUSTER: &str = "point to a different cluster than the source";
 const SOURCE_IS_RUNNING: &str = "may still accept writes";
@@ -33,6 +33,23 @@ async fn wait_for_status(cluster: &Cluster, texts: &[&str]) {
     eventually(&format!("the mirror status has {texts:?}"), MIRROR_TIMEOUT, || async {
         let status = mirror_status(cluster);
         ensure(texts.iter().all(|text| status.contains(text)), status)
+    })
+    .await;
+}
+
+/// Waits until no member reports a problem, which also means that all have checked their endpoints.
+async fn wait_for_endpoint_checks(cluster: &Cluster) {
+    eventually("the mirror status has no problem", MIRROR_TIMEOUT, || async {
+        let status = mirror_status(cluster);
+        ensure(status.starts_with("mirroring") && !status.contains("problem"), status)
+    })
+    .await;
+}
+
+async fn wait_for_success(member: &Member, arguments: &[&str]) {
+    eventually(&format!("{arguments:?} succeeds"), MIRROR_TIMEOUT, || async {
+        let output = ctl_at(&member.endpoint(), arguments);
+        ensure(output.status.success(), format!("{output:?}"))
     })
     .await;
 }
@@ -93,15 +110,20 @@ async fn a_follower_sends_no_write_to_another_cluster() {
     .await;
 }
 
-/// etcd derives the cluster ID from the peer URLs and the token.
+/// Starts another etcd with the source's cluster ID, which depends only on peer URLs and token.
+async fn start_twin(source: &Member) -> Member {
+    let twin = MemberBuilder::new(Binary::Etcd).advertise_peer(source.builder().peer_address());
+    let twin = twin.start().await;
+    assert_eq!(header(&twin).await.cluster_id, header(source).await.cluster_id);
+    twin
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
 async fn a_follower_sends_no_write_to_another_cluster_with_the_same_id() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
-        let twin = MemberBuilder::new(Binary::Etcd).advertise_peer(source.builder().peer_address());
-        let twin = twin.start().await;
-        assert_eq!(header(&twin).await.cluster_id, header(&source).await.cluster_id);
+        let twin = start_twin(&source).await;
         source.client().put("production", "value").await.unwrap();
         for _ in 0..2 {
             twin.client().put("staging", "value").await.unwrap();
@@ -266,8 +288,11 @@ async fn a_source_that_fails_the_tls_handshake_is_not_lost() {
             assert_ctl_fails(&cluster, &["cutover", "--accept-data-loss"], SOURCE_IS_RUNNING);
         }
 
-        // The kernel still accepts connections, but nothing comes back.
+        // Nothing comes back from a paused source, but it may resume.
         source.pause();
+        assert_ctl_fails(&cluster, &["cutover", "--accept-data-loss"], "accepts connections");
+
+        source.kill();
         assert_ctl_succeeds(&cluster, &["cutover", "--accept-data-loss"]);
     })
     .await;
@@ -352,6 +377,192 @@ async fn a_member_that_still_names_the_former_source_never_writes_to_it() {
 
         let follower = redirect_follower(&mut cluster, &former.endpoint()).await;
         assert_wrong_source(&cluster, follower, &former, "has the cluster id").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_source_with_a_running_member_that_is_not_listed_is_not_lost() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let mut source = Cluster::start(Binary::Etcd, 3).await;
+        let cluster = start_mirror(&source.members[0]).await;
+        wait_for_endpoint_checks(&cluster).await;
+
+        source.members[0].kill();
+        assert_ctl_fails(
+            &cluster,
+            &["cutover", "--accept-data-loss"],
+            &source.members[1].endpoint(),
+        );
+
+        source.members.iter_mut().skip(1).for_each(Member::kill);
+        assert_ctl_succeeds(&cluster, &["cutover", "--accept-data-loss"]);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn an_advertised_url_that_leads_to_the_mirror_is_not_the_source() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let builder = MemberBuilder::new(Binary::MetaStore);
+        let advertise = format!("--advertise-client-urls=http://{}", builder.client_address());
+        let mut source = MemberBuilder::new(Binary::Etcd).flag(advertise).start().await;
+        let member = builder.flag(mirror_flag(&source.endpoint())).start().await;
+        wait_for_success(&member, &["cutover", "--dry-run"]).await;
+
+        source.kill();
+        let output = ctl_at(&member.endpoint(), &["cutover", "--accept-data-loss"]);
+        assert!(output.status.success(), "{output:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_leader_sends_no_write_to_a_compacted_cluster_with_the_same_id() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let twin = start_twin(&source).await;
+        source.client().put("production", "value").await.unwrap();
+        for _ in 0..30 {
+            twin.client().put("staging", "value").await.unwrap();
+        }
+        let revision = header(&twin).await.revision;
+        compact(&twin.client(), revision).await;
+
+        let mut cluster = start_mirror(&source).await;
+        let flag = mirror_flag(&format!("{},{}", twin.endpoint(), source.endpoint()));
+        restart_with_flag(&mut cluster.members[0], &flag).await;
+        for _ in 0..6 {
+            cluster.members[0].client().put("key", "value").await.unwrap();
+        }
+        assert_eq!(header(&twin).await.revision, revision);
+        wait_for_status(&cluster, &["cannot verify", "has compacted"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_follower_that_was_down_sends_no_write_to_a_newer_backup() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let twin = start_twin(&source).await;
+        let mut cluster = start_three_member_mirror(&source).await;
+        let follower = (cluster.leader().await + 1) % 3;
+        cluster.members[follower].terminate().await;
+        for etcd in [&source, &twin] {
+            etcd.client().put("in the backup", "value").await.unwrap();
+        }
+        let other = cluster.members[(follower + 1) % 3].client();
+        other.put("after the backup", "value").await.unwrap();
+
+        cluster.members[follower].add_flag(&mirror_flag(&twin.endpoint()));
+        cluster.members[follower].restart().await;
+        assert_wrong_source(&cluster, follower, &twin, "another cluster with the same id").await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_copy_of_the_source_is_rejected_once_the_source_changes() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let twin = start_twin(&source).await;
+        let mut cluster = start_three_member_mirror(&source).await;
+        let follower = redirect_follower(&mut cluster, &twin.endpoint()).await;
+        let client = cluster.members[follower].client();
+        retry("the copy passes for the source", MIRROR_TIMEOUT, || client.get("key")).await;
+
+        // This write may come before or after the next verification.
+        source.client().put("key", "value").await.unwrap();
+        client.wait_for_key("key", MIRROR_TIMEOUT).await;
+        client.put("first", "value").await.unwrap_err();
+
+        let problem = "another cluster with the same id";
+        wait_until_not_ready(&cluster.members[follower], problem).await;
+        assert_wrong_source(&cluster, follower, &twin, problem).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn one_leader_with_wrong_endpoints_does_not_stall_the_mirror_permanently() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let twin = start_twin(&source).await;
+        source.client().put("production", "value").await.unwrap();
+        let mut cluster = start_mirror(&source).await;
+        // A learner cannot take over the leadership.
+        cluster.add_member(true).await;
+
+        let leader = &mut cluster.members[0];
+        restart_with_flag(leader, &mirror_flag(&twin.endpoint())).await;
+        wait_for_rejected_put(&leader.client(), "was restored", MIRROR_TIMEOUT).await;
+
+        restart_with_flag(leader, &mirror_flag(&source.endpoint())).await;
+        let client = leader.client();
+        retry("mirroring resumes", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+    })
+    .await;
+}
+
+/// Two sites can have the same internal peer URLs.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn a_source_may_have_the_same_member_id_as_the_mirror() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let builder = MemberBuilder::new(Binary::MetaStore).name(source.builder().member_name());
+        let builder = builder.advertise_peer(source.builder().peer_address());
+        let member = builder.flag(mirror_flag(&source.endpoint())).start().await;
+        assert_eq!(member_id(&member).await, member_id(&source).await);
+
+        wait_for_success(&member, &["cutover"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn an_endpoint_that_cannot_be_verified_is_reported_unless_it_is_down() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let (source, mut other) =
+            tokio::join!(Member::start(Binary::Etcd), Member::start(Binary::Etcd));
+        let mut cluster = start_mirror(&source).await;
+        // The TLS handshake fails.
+        let endpoint = format!("https://{}", other.address());
+        let flag = mirror_flag(&format!("{},{endpoint}", source.endpoint()));
+        restart_with_flag(&mut cluster.members[0], &flag).await;
+        cluster.members[0].client().put("key", "value").await.unwrap();
+
+        let problem = format!("some endpoints are not usable: {endpoint}");
+        wait_for_status(&cluster, &[&problem]).await;
+        assert_ctl_fails(&cluster, &["cutover"], &problem);
+
+        other.kill();
+        retry_ctl(&cluster, &["cutover"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
+async fn the_status_shows_a_cutover_without_a_leader() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let mut cluster = start_mirror(&source).await;
+        retry_ctl(&cluster, &["cutover"]).await;
+        cluster.add_member(false).await;
+        let client = cluster.members[1].client();
+        retry("the member serves", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+
+        cluster.members[0].kill();
+        wait_for_status(&cluster, &["has cut over", "the leader did not respond"]).await;
     })
     .await;
 }

@@ -1,11 +1,13 @@
 //! One endpoint: its address, connection and health.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::request::Parts;
 use http::{HeaderMap, Request, Response, Uri};
 use http_body_util::{BodyExt, Full};
 use metastore_grpc::{frame, rpc};
@@ -15,15 +17,17 @@ use metastore_network::stream::BoxedStream;
 use metastore_network::tls::ClientTls;
 use metastore_proto::etcdserverpb::AuthEnableResponse;
 use metastore_proto::retry::is_idempotent;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
+use parking_lot::Mutex;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
 use crate::body::{ReplayBuffer, ResponseFrames, decode, request, responses, trailers};
 use crate::options::DialOptions;
-use crate::verifier::{ExpectedCluster, UnverifiedConnection, Verifier};
+use crate::verifier::{
+    ExpectedCluster, UnverifiedConnection, Verifier, VerifyAgain, wrong_cluster_reason,
+};
 
 /// Why a client cannot be created or cannot connect.
 #[derive(Debug, thiserror::Error)]
@@ -56,8 +60,6 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Transferring this many bytes within one idle timeout counts as progress. Keepalive pings alone add up to far fewer.
 const PROGRESS_BYTES_MIN: usize = 16 * 1024;
-/// What an HTTP/2 client sends first: the preface, and an empty SETTINGS frame.
-const HTTP2_GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Awaits `response` until a full `timeout` passes without progress, as measured by `byte_count`. A fixed timeout would
 /// fire too early on a slow link, where the response may be queued behind large responses to other requests.
@@ -178,46 +180,62 @@ impl Endpoint {
         matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
     }
 
-    /// Describes what comes back from the endpoint, which may be an error. Returns `None` only if
-    /// nothing does: the connection is refused or times out, or the host is unknown or unreachable.
+    /// Describes the evidence that a server is at the endpoint. Returns `None` only if connections
+    /// are refused or time out, or if the host is unknown or unreachable.
     pub async fn sign_of_life(&self) -> Option<String> {
-        // Use a new connection too, because an open one has no errors from dialing or from TLS.
-        let greet = async {
-            let mut stream = self.target.clone().with_alpn(&["h2"]).connect().await?;
-            stream.write_all(HTTP2_GREETING).await?;
-            stream.flush().await?;
-            stream.read_u8().await
+        // A stalled process may resume, so it is enough that its kernel accepts a connection.
+        let without_tls = Target { tls: None, ..self.target.clone() };
+        let by_name = tokio::time::timeout(PROBE_TIMEOUT, without_tls.connect());
+        // The resolver may have failed, and not the server.
+        let last_address = *self.target.last_address.lock();
+        let by_address = async {
+            let connect = TcpStream::connect(last_address?);
+            tokio::time::timeout(PROBE_TIMEOUT, connect).await.ok()?.ok().and(last_address)
         };
-        match tokio::join!(self.probe(), tokio::time::timeout(PROBE_TIMEOUT, greet)) {
-            (true, _) | (_, Ok(Ok(_))) => Some(format!("{} responds", self.name)),
-            (_, Ok(Err(error))) if !self.target.is_absent(&error) => {
-                Some(format!("{}: {error}", self.name))
+
+        let name = &self.name;
+        match tokio::join!(self.probe(), by_name, by_address) {
+            (true, _, _) => Some(format!("{name} responds")),
+            (_, Ok(Ok(_)), _) => Some(format!("{name} accepts connections")),
+            (_, _, Some(address)) => Some(format!("{name} accepts connections at {address}")),
+            (_, Ok(Err(error)), _) if !self.target.is_absent(&error) => {
+                Some(format!("{name}: {error}"))
             }
             _ => None,
         }
     }
 
-    /// Verifies that the channel leads to the expected cluster, unless that is already known.
-    async fn verify(
-        &self,
-        channel: &OpenChannel,
-        path: &str,
-        headers: &HeaderMap,
-    ) -> Result<(), Status> {
+    /// Verifies that the channel leads to the expected cluster, unless that is already known and
+    /// the request has no [`VerifyAgain`].
+    async fn verify(&self, channel: &OpenChannel, request: &Parts) -> Result<(), Status> {
+        let (path, headers) = (request.uri.path(), &request.headers);
         // The verification needs the token that a login returns.
         let verifier = self.verifier.as_ref().filter(|_| path != rpc::AUTHENTICATE.path());
         let Some(verifier) = verifier else { return Ok(()) };
         let Some(expected) = verifier.expected(is_idempotent(path)) else { return Ok(()) };
 
         let mut verified = self.verified.lock().await;
-        if *verified == Some((channel.id, expected)) && !self.is_suspect.load(Ordering::Relaxed) {
+        let is_repeated =
+            *verified == Some((channel.id, expected)) && !self.is_suspect.load(Ordering::Relaxed);
+        let (endpoint, connection) = (self.name.as_str(), &self.connection);
+        let connection =
+            UnverifiedConnection { endpoint, is_repeated, connection, channel, headers };
+        if !is_repeated {
+            let result = verifier.verify(connection, expected).await;
+            self.is_suspect.store(result.is_err(), Ordering::Relaxed);
+            *verified = result.is_ok().then_some((channel.id, expected));
+            return result;
+        }
+        drop(verified);
+        if request.extensions.get::<VerifyAgain>().is_none() {
             return Ok(());
         }
-        let (endpoint, connection) = (self.name.as_str(), &self.connection);
-        let connection = UnverifiedConnection { endpoint, connection, channel, headers };
+
+        // Other requests keep using the channel, unless it proves to lead to another cluster.
         let result = verifier.verify(connection, expected).await;
-        self.is_suspect.store(result.is_err(), Ordering::Relaxed);
-        *verified = result.is_ok().then_some((channel.id, expected));
+        if result.as_ref().err().and_then(wrong_cluster_reason).is_some() {
+            self.is_suspect.store(true, Ordering::Relaxed);
+        }
         result
     }
 
@@ -254,7 +272,7 @@ impl Endpoint {
         let channel = self.connection.open().await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
         let (parts, body) = request.into_parts();
-        self.verify(&channel, parts.uri.path(), &parts.headers).await?;
+        self.verify(&channel, &parts).await?;
 
         let result = self.connection.send_on(&channel, Request::from_parts(parts, body)).await;
         let response = result.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -335,6 +353,8 @@ pub struct Target {
     address: String,
     is_unix: bool,
     tls: Option<ClientTls>,
+    /// Where the latest direct TCP connection went.
+    last_address: Arc<Mutex<Option<SocketAddr>>>,
     /// The HTTP `:authority` of requests.
     pub authority: String,
 }
@@ -363,6 +383,7 @@ impl Target {
             address,
             is_unix,
             tls,
+            last_address: Arc::default(),
         })
     }
 
@@ -402,6 +423,11 @@ impl Target {
             Box::new(UnixStream::connect(&self.address).await?)
         } else {
             let stream = dial::connect_through_proxy(&self.address).await?;
+            // A peer on another port is a proxy.
+            let is_direct =
+                |peer: &SocketAddr| self.address.ends_with(&format!(":{}", peer.port()));
+            *self.last_address.lock() = stream.peer_addr().ok().filter(is_direct);
+
             stream.set_nodelay(true)?;
             #[cfg(target_os = "linux")]
             {
@@ -427,10 +453,15 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let closing = listener.local_addr().expect("an address").to_string();
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+        let stalled_listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        let stalled = stalled_listener.local_addr().expect("an address").to_string();
 
-        for (name, is_silent) in
-            [("127.0.0.1:1", true), ("unix:///missing.sock", true), (closing.as_str(), false)]
-        {
+        for (name, is_silent) in [
+            ("127.0.0.1:1", true),
+            ("unix:///missing.sock", true),
+            (closing.as_str(), false),
+            (stalled.as_str(), false),
+        ] {
             let endpoint = Endpoint::new(name, &DialOptions::default()).expect(name);
             let sign = endpoint.sign_of_life().await;
             assert_eq!(sign.is_none(), is_silent, "{name}: {sign:?}");
@@ -440,6 +471,13 @@ mod tests {
         let unknown_host = dial::connect_to("a..b:1").await.expect_err("an invalid name");
         let target = Target::parse("a..b:1", &DialOptions::default()).expect("an endpoint");
         assert!(target.is_absent(&unknown_host), "{unknown_host}");
+
+        // A name stops resolving while its server keeps running.
+        let mut endpoint = Endpoint::new(&closing, &DialOptions::default()).expect("an endpoint");
+        endpoint.target.connect().await.expect("a connection");
+        endpoint.target.address = "a..b:1".to_owned();
+        let sign = endpoint.sign_of_life().await.expect("the last address is tried");
+        assert!(sign.ends_with(&format!("at {closing}")), "{sign}");
     }
 
     #[test]

@@ -59,6 +59,7 @@ pub use verifier::{
 
 use body::{ReplayBuffer, decode, request, responses};
 use endpoint::{Endpoint, with_idle_timeout};
+use verifier::VerifyAgain;
 
 /// Backoff between rounds over all endpoints, as in clientv3.
 const RETRY_BACKOFF: Duration = Duration::from_millis(25);
@@ -177,13 +178,21 @@ impl Cluster {
     }
 
     /// Requests the status of every endpoint, which also opens and verifies its connection.
-    /// Returns each endpoint's name and result.
-    pub async fn check_endpoints(&self, timeout: Duration) -> Vec<(String, Result<(), Status>)> {
+    /// `verify_again` also verifies connections that have passed before, except to a deprioritized
+    /// endpoint. Returns each endpoint's name and result.
+    pub async fn check_endpoints(
+        &self,
+        timeout: Duration,
+        verify_again: bool,
+    ) -> Vec<(String, Result<(), Status>)> {
         let endpoints = self.0.endpoints.load_full();
         let checks = endpoints.iter().map(|endpoint| async move {
             let body = one_message(&StatusRequest::default());
             let mut request = request(rpc::STATUS.path(), &HeaderMap::new(), body);
             request.extensions_mut().insert(NoFailover);
+            if verify_again && !endpoint.is_deprioritized.load(Ordering::Relaxed) {
+                request.extensions_mut().insert(VerifyAgain);
+            }
 
             let response = self.send_unary(Some(&endpoint.name), None, request);
             let response = with_idle_timeout(timeout, || endpoint.transferred_bytes(), response);
@@ -193,12 +202,11 @@ impl Cluster {
         futures::future::join_all(checks).await
     }
 
-    /// Describes each endpoint from which anything comes back, even an error. Omits those that
-    /// refuse connections or time out, and those whose host is unknown or unreachable.
-    pub async fn responding_endpoints(&self) -> Vec<String> {
+    /// Describes the evidence that a server is at the endpoint `name`. Returns `None` only if
+    /// connections are refused or time out, or if the host is unknown or unreachable.
+    pub async fn sign_of_life(&self, name: &str) -> Option<String> {
         let endpoints = self.0.endpoints.load_full();
-        let signs = endpoints.iter().map(|endpoint| endpoint.sign_of_life());
-        futures::future::join_all(signs).await.into_iter().flatten().collect()
+        endpoints.iter().find(|endpoint| endpoint.name == name)?.sign_of_life().await
     }
 
     /// Opens an HTTP/1.1 connection to any endpoint. Returns the connection and the endpoint's `host:port`.

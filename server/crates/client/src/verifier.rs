@@ -37,10 +37,16 @@ pub trait Verifier: Send + Sync {
     ) -> BoxFuture<'a, Result<(), Status>>;
 }
 
+/// Request extension that repeats the verification of the request's connection.
+#[derive(Clone)]
+pub(crate) struct VerifyAgain;
+
 /// A connection that is being verified.
 pub struct UnverifiedConnection<'a> {
     /// The endpoint as configured.
     pub endpoint: &'a str,
+    /// The connection has passed before. It stays in use unless the result is [`wrong_cluster`].
+    pub is_repeated: bool,
     pub(crate) connection: &'a Connection,
     pub(crate) channel: &'a OpenChannel,
     /// The headers of the waiting request, with its token.

@@ -105,6 +105,8 @@ impl Keyspace {
         let (started, timeout) = (Instant::now(), self.replication.request_timeout());
         let mirror = &self.state.mirror;
         loop {
+            // Read before the stage, so that this is a revision of the source.
+            let mirrored_revision = self.reader().revision();
             match mirror.stage() {
                 None | Some(Stage::Authoritative) => return Ok(None),
                 Some(Stage::CuttingOver) => {
@@ -136,6 +138,7 @@ impl Keyspace {
                         }
                         result => result?,
                     };
+                    check_not_behind(&result, mirrored_revision)?;
                     return self.respond_when_mirrored(request, result).await;
                 }
             }
@@ -297,6 +300,23 @@ impl Keyspace {
         }
         Err(EtcdError::NoSpace.into())
     }
+}
+
+/// Rejects a response that the source cannot have sent. Its revision would count as mirrored at
+/// once, although the write went to a copy of the source.
+fn check_not_behind(
+    (output, revision): &(CommandOutput, i64),
+    mirrored_revision: i64,
+) -> Result<(), RequestError> {
+    let revision_before = revision - i64::from(has_changed_keys(output));
+    // 0 means that the response has no header.
+    if *revision == 0 || revision_before >= mirrored_revision {
+        return Ok(());
+    }
+    Err(RequestError::Unknown(format!(
+        "the request has reached a cluster at revision {revision_before}, but the source was \
+         already at {mirrored_revision}: check this member's --mirror-endpoints"
+    )))
 }
 
 /// Returns the lease, compaction and auth changes made by a forwarded request. The watch on the source cluster does not

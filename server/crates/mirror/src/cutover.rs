@@ -289,7 +289,7 @@ impl Mirror {
             if !signs.is_empty() {
                 return Err(CutoverError::Rejected(format!(
                     "the source cluster is reachable and may still accept writes ({}): cut over \
-                     without --accept-data-loss, or first stop whatever listens at --mirror-endpoints",
+                     without --accept-data-loss, or first stop whatever listens at its addresses",
                     signs.join("; ")
                 )));
             }

@@ -10,6 +10,7 @@ use metastore_proto::MemberId;
 use tokio::time::Instant;
 
 use crate::Mirror;
+use crate::source::EndpointCheck;
 
 /// How often a member checks its endpoints.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -19,8 +20,10 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a member's report in the mirror status, for which clients wait 2 s.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The problem of a member that gets neither a response nor an error from any endpoint.
+/// The problem of a member that finds no server at any address of the source.
 const SILENT: &str = "no endpoint responds";
+/// Starts the problem of a member whose endpoints have all been restored or compacted.
+const HISTORY_LOST: &str = "no endpoint continues the mirrored history: ";
 
 /// A member, and the problem with its endpoints, if any.
 type Report = (MemberId, Option<String>);
@@ -30,34 +33,74 @@ impl Mirror {
     /// leader change or a failover needs no new connection.
     pub(crate) async fn check_endpoints(self: Arc<Self>) {
         let tracker = self.keyspace.mirror();
+        let mut verified_revision = None;
         loop {
             tracker.wait_until_mirroring().await;
+            let revision = self.keyspace.reader().revision();
+            let verify_again = verified_revision != Some(revision) || tracker.stall().is_some();
+
+            let check = async {
+                let check = self.source.check_endpoints(verify_again).await;
+                // Do this first, so that a member without a problem knows the source's members.
+                if check.has_usable_endpoint
+                    && let Err(error) = self.source.update_advertised_urls().await
+                {
+                    tracing::debug!(%error, "cannot list the source cluster's members");
+                }
+                self.endpoint_problem(check).await
+            };
             tokio::select! {
-                problem = self.endpoint_problem() => tracker.set_endpoint_problem(problem),
+                problem = check => {
+                    verified_revision = problem.is_none().then_some(revision);
+                    tracker.set_endpoint_problem(problem);
+                }
                 () = tracker.wait_until_authoritative() => {}
             }
+
             if !self.keyspace.replication().sleep(CHECK_INTERVAL).await {
                 return;
+            }
+            if tracker.is_authoritative() {
+                self.source.forget_advertised_urls();
             }
         }
     }
 
-    async fn endpoint_problem(&self) -> Option<EndpointProblem> {
-        let check = self.source.check_endpoints().await;
-        if let Some(error) = check.wrong_cluster_error() {
-            let is_stall = !check.has_usable_endpoint;
-            return Some(EndpointProblem { reason: error.to_string(), is_stall });
-        }
-        if check.has_usable_endpoint {
-            return None;
-        }
+    async fn endpoint_problem(&self, check: EndpointCheck) -> Option<EndpointProblem> {
+        let wrong_cluster = check.wrong_cluster_error().map(|error| error.to_string());
+        let is_stall = wrong_cluster.is_some() && !check.has_usable_endpoint;
+        let has_usable_endpoint = check.has_usable_endpoint;
 
-        let reason = if self.source.responding_endpoints().await.is_empty() {
+        // A member of the source may be down while others work. A server that is there, but
+        // cannot be verified, may belong to another cluster.
+        let errors = check.errors.iter().map(|(endpoint, error)| async move {
+            let is_problem = !has_usable_endpoint || self.source.is_present(endpoint).await;
+            is_problem.then(|| format!("{endpoint}: {error}"))
+        });
+        let errors = join_all(errors).await.into_iter().flatten();
+        let details = wrong_cluster.into_iter().chain(errors).collect::<Vec<_>>().join("; ");
+
+        let reason = if details.is_empty() {
+            return None;
+        } else if has_usable_endpoint {
+            format!("some endpoints are not usable: {details}")
+        } else if check.has_only_history_errors() {
+            format!("{HISTORY_LOST}{details}")
+        } else if !is_stall && self.source.signs_of_life().await.is_empty() {
             SILENT.to_owned()
         } else {
-            format!("no endpoint is usable: {}", check.errors.join("; "))
+            format!("no endpoint is usable: {details}")
         };
-        Some(EndpointProblem { reason, is_stall: false })
+        Some(EndpointProblem { reason, is_stall })
+    }
+
+    /// Returns the reason if all running members find that none of their endpoints continues the
+    /// history. Anything less may be a mistake in one member's flags.
+    pub(crate) async fn lost_history(&self) -> Option<String> {
+        let reports = self.reports(REPORT_TIMEOUT).await.into_iter();
+        let reasons =
+            reports.map(|(_, problem)| problem.filter(|problem| problem.starts_with(HISTORY_LOST)));
+        reasons.collect::<Option<Vec<_>>>()?.pop()
     }
 
     /// Why the mirror is stalled, and which members have a problem with their endpoints.
@@ -73,9 +116,9 @@ impl Mirror {
     }
 
     /// Returns the evidence that the source may still be running. Empty if no member that is up
-    /// gets anything from any endpoint, not even an error.
+    /// finds a server at an endpoint, or at a URL that the source has advertised.
     pub(crate) async fn signs_of_a_running_source(&self) -> Vec<String> {
-        let responding = self.source.responding_endpoints().await;
+        let responding = self.source.signs_of_life().await;
         if !responding.is_empty() {
             return responding;
         }
@@ -105,8 +148,8 @@ impl Mirror {
         }
     }
 
-    /// The reports of all members that respond. A member that is down checks its endpoints before
-    /// it uses them again.
+    /// The reports of all members that are running. A member that is down checks its endpoints
+    /// before it uses them again.
     async fn reports(&self, timeout: Duration) -> Vec<Report> {
         let replication = self.keyspace.replication();
         let status = replication.status();
@@ -117,9 +160,12 @@ impl Mirror {
                 return Some((member, problem.map(|problem| problem.reason)));
             }
             let status = tokio::time::timeout(timeout, replication.peer_status(member)).await;
-            let errors = status.ok()?.ok()?.errors;
+            let Ok(Ok(status)) = status else {
+                let is_running = replication.peer_health.active_for(member).is_some();
+                return is_running.then(|| (member, Some("its status is unknown".to_owned())));
+            };
             let problem =
-                errors.iter().find_map(|error| error.strip_prefix(ENDPOINT_PROBLEM_PREFIX));
+                status.errors.iter().find_map(|error| error.strip_prefix(ENDPOINT_PROBLEM_PREFIX));
             Some((member, problem.map(str::to_owned)))
         });
         join_all(reports).await.into_iter().flatten().collect()

@@ -1,5 +1,5 @@
 //! Decides whether a server at `--mirror-endpoints` belongs to the source. Every member does this
-//! for each connection, before it sends a request on it.
+//! for each connection before it sends a request on it, and again as its data changes.
 
 use std::collections::HashSet;
 use std::sync::{Arc, OnceLock, Weak};
@@ -18,9 +18,16 @@ use tonic::Status;
 
 /// How many recent revisions are searched for a put to compare with the source.
 const COMPARED_REVISIONS: i64 = 100;
-/// Describes an endpoint that has the source's cluster id, but not its data.
-pub(crate) const OTHER_HISTORY: &str =
-    "was restored from a backup, or belongs to another cluster with the same id";
+/// Larger values are not compared with the source, because the link may be slow.
+const COMPARED_BYTES_MAX: usize = 16 * 1024;
+/// The two ways in which a server with the source's cluster id can fail to continue the history.
+pub(crate) const RESTORED: &str = "was restored from a backup";
+pub(crate) const COMPACTED: &str = "has compacted the revisions up to";
+
+/// Whether this error says that a server cannot continue this member's history.
+pub(crate) fn is_history_error(error: &str) -> bool {
+    error.contains(RESTORED) || error.contains(COMPACTED)
+}
 
 /// What this member knows about the source.
 #[derive(Default)]
@@ -71,14 +78,15 @@ impl SourceIdentity {
             return Err(wrong_cluster(&format!("{endpoint} is itself a mirror")));
         }
         let Some(keyspace) = self.keyspace() else { return Ok(()) };
+        if expected.has_known_history {
+            return verify_history(&connection, &keyspace).await;
+        }
+
+        // Only before a rollback: a source at another site may have the same member ids.
         let (members, member) = (keyspace.replication().status(), MemberId(header.member_id));
         let is_member = members.voters.contains(&member) || members.learners.contains(&member);
         if is_member && header.cluster_id == keyspace.cluster_id() {
             return Err(wrong_cluster(&format!("{endpoint} is a member of this cluster")));
-        }
-
-        if expected.has_known_history {
-            verify_history(&connection, &keyspace).await?;
         }
         Ok(())
     }
@@ -109,25 +117,34 @@ impl Verifier for SourceIdentity {
     }
 }
 
-/// Verifies that the server has this member's latest changes. Reads no values, which can be large.
+/// Verifies that the server has this member's latest changes.
 async fn verify_history(
     connection: &UnverifiedConnection<'_>,
     keyspace: &Keyspace,
 ) -> Result<(), Status> {
     let endpoint = connection.endpoint;
+    let cannot_verify =
+        |error: RequestError| Status::unavailable(format!("cannot verify {endpoint}: {error}"));
+    if !connection.is_repeated {
+        // An old backup of the source has all the changes of a member that is far behind.
+        let caught_up = keyspace.replication().catch_up_with_leader().await;
+        caught_up.map_err(|error| cannot_verify(error.into()))?;
+    }
     let newest = keyspace.reader().revision();
     let changes = last_changes(&keyspace.reader(), newest);
-    let changes = changes.map_err(|error| {
-        Status::unavailable(format!("cannot verify {endpoint}: {}", RequestError::from(error)))
-    })?;
+    let changes = changes.map_err(|error| cannot_verify(error.into()))?;
 
     for change in changes {
         let revision = change.revision.main;
+        let keys_only = connection.is_repeated || change.key_value.0.len() > COMPARED_BYTES_MAX;
         let request =
-            RangeRequest { key: change.key, revision, keys_only: true, ..RangeRequest::default() };
+            RangeRequest { key: change.key, revision, keys_only, ..RangeRequest::default() };
         let response: Result<RangeResponse, _> =
             connection.invoke(rpc::RANGE.path(), &request).await;
         let has_change = match response {
+            Ok(response) if !keys_only => {
+                response.kvs.first() == (!change.tombstone).then_some(&change.key_value)
+            }
             Ok(response) => match response.kvs.first().map(|pair| pair.decode()) {
                 None => change.tombstone,
                 Some(Ok(pair)) => !change.tombstone && pair.mod_revision == revision,
@@ -135,17 +152,16 @@ async fn verify_history(
             },
             Err(status) if EtcdError::FutureRev.matches(&status) => false,
             Err(status) if !EtcdError::Compacted.matches(&status) => return Err(status),
-            // The leader needs the connection to find out whether the mirror can resume.
-            Err(_) if revision < newest || keyspace.replication().is_leader() => true,
+            Err(_) if revision < newest => true,
             Err(_) => {
                 return Err(Status::unavailable(format!(
-                    "cannot verify {endpoint}: it has compacted this member's latest revision"
+                    "cannot verify {endpoint}: it {COMPACTED} {newest}, this member's latest"
                 )));
             }
         };
         if !has_change {
             return Err(wrong_cluster(&format!(
-                "{endpoint} {OTHER_HISTORY}: it lacks the change at revision {revision}"
+                "{endpoint} {RESTORED}, or belongs to another cluster with the same id: it lacks the change at revision {revision}"
             )));
         }
     }

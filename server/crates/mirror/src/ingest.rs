@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
-use crate::identity::{OTHER_HISTORY, last_changes};
+use crate::identity::{COMPACTED, RESTORED, is_history_error, last_changes};
 use crate::{LEASE_CONCURRENCY, Mirror};
 
 /// Delay before mirroring restarts after an error.
@@ -210,10 +210,11 @@ impl Mirror {
         if let Some(stall) = stall.filter(|stall| stall.is_permanent) {
             return Err(IngestError::Rejected(stall.reason));
         }
-        if let Err(error) = self.check_source().await {
-            return Err(self.permanent_if_restored(error).await);
+        if let Err(error) = self.check_history().await {
+            let is_history_error = is_history_error(&error.to_string());
+            let lost = if is_history_error { self.lost_history().await } else { None };
+            return Err(lost.map_or(error, IngestError::Permanent));
         }
-        self.check_history().await?;
         let revision = self.keyspace.reader().revision();
         let (sender, responses) = mpsc::channel(QUEUED_RESPONSES_MAX);
         let watch = self.source.watch(revision + 1).await?;
@@ -306,19 +307,6 @@ impl Mirror {
         Ok(header.revision)
     }
 
-    /// Makes the error permanent if every endpoint has the source's id, but another history. One
-    /// such endpoint among others may be a mistake in the flags.
-    async fn permanent_if_restored(&self, error: IngestError) -> IngestError {
-        if !error.to_string().contains(OTHER_HISTORY) {
-            return error;
-        }
-
-        let wrong_endpoints = self.source.check_endpoints().await.wrong_endpoints;
-        let is_restored = wrong_endpoints.len() == self.source.endpoints().len()
-            && wrong_endpoints.iter().all(|reason| reason.contains(OTHER_HISTORY));
-        if is_restored { IngestError::Permanent(wrong_endpoints.join("; ")) } else { error }
-    }
-
     /// Why the source no longer has the newest data, although it responds.
     async fn lost_authority(&self) -> Result<Option<&'static str>, RequestError> {
         let status: StatusResponse =
@@ -345,6 +333,8 @@ impl Mirror {
     /// Verifies that the source has this cluster's latest changes. Comparing revisions is not enough: after a restore
     /// from a backup, new writes may have taken the source past this cluster's revision.
     async fn check_history(&self) -> Result<(), IngestError> {
+        self.check_source().await?;
+
         let newest = self.keyspace.reader().revision();
         for change in last_changes(&self.keyspace.reader(), newest).map_err(RequestError::from)? {
             let revision = change.revision.main;
@@ -357,8 +347,7 @@ impl Mirror {
                 }
                 Err(RequestError::Etcd(EtcdError::Compacted)) if revision < newest => {}
                 Err(RequestError::Etcd(EtcdError::Compacted)) => {
-                    let compact_revision = self.source.compact_revision_after(newest).await?;
-                    return Err(compacted_error(compact_revision.unwrap_or(newest + 1), newest));
+                    return Err(IngestError::Rejected(describe_compaction(newest + 1, newest)));
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -391,10 +380,9 @@ impl Mirror {
             let response = response.map_err(IngestError::Watch)?;
             self.responses_received.fetch_add(1, Ordering::Relaxed);
             if response.compact_revision > 0 {
-                return Err(compacted_error(
-                    response.compact_revision,
-                    self.keyspace.reader().revision(),
-                ));
+                let revision = self.keyspace.reader().revision();
+                let reason = describe_compaction(response.compact_revision, revision);
+                return Err(IngestError::Permanent(reason));
             }
             if response.canceled {
                 return Err(IngestError::Watch(Status::aborted(response.cancel_reason)));
@@ -559,14 +547,12 @@ impl Mirror {
     }
 }
 
-fn compacted_error(compact_revision: i64, revision: i64) -> IngestError {
-    IngestError::Permanent(format!(
-        "the source cluster has compacted the revisions up to {compact_revision}, and the mirror is at {revision}"
-    ))
+fn describe_compaction(compact_revision: i64, revision: i64) -> String {
+    format!("the source cluster {COMPACTED} {compact_revision}, and the mirror is at {revision}")
 }
 
 fn source_restored_error(detail: &str) -> IngestError {
-    IngestError::Permanent(format!("the source cluster was restored from a backup: {detail}"))
+    IngestError::Rejected(format!("the source cluster {RESTORED}: {detail}"))
 }
 
 /// Rejects a command that is too large to send between members. It would block replication forever.

@@ -1,5 +1,6 @@
 //! The client for the source cluster.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
+use futures::future::{BoxFuture, Shared, join_all};
 use http::HeaderMap;
 use metastore_client::{
     Cluster, ClusterWatch, DialError, DialOptions, is_unsent, wrong_cluster_reason,
@@ -24,8 +25,9 @@ use metastore_proto::etcdserverpb::{
     AlarmResponse, AuthEnableResponse, AuthUserAddRequest, AuthUserChangePasswordRequest,
     CompactionRequest, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
     LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    PutResponse, RangeRequest, RangeResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
-    StatusRequest, StatusResponse, TxnResponse, WatchCreateRequest,
+    MemberListRequest, MemberListResponse, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse, TxnResponse,
+    WatchCreateRequest,
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::retry::is_member_unavailable;
@@ -37,7 +39,7 @@ use rand::distr::{Alphanumeric, SampleString};
 use tokio::io::AsyncWriteExt;
 use tonic::Status;
 
-use crate::identity::{PinnedCluster, SourceIdentity};
+use crate::identity::{PinnedCluster, SourceIdentity, is_history_error};
 
 /// A nonexistent key, which is read only to get the response header.
 const MISSING_KEY: &[u8] = b"\0metastore/mirror";
@@ -60,6 +62,9 @@ pub struct SourceCluster {
     cluster: Cluster,
     identity: Arc<SourceIdentity>,
     endpoints: Vec<String>,
+    options: DialOptions,
+    /// A client for each other URL that the source's members last advertised. Only used for probes.
+    advertised: Mutex<BTreeMap<String, Cluster>>,
     next_revision_request: Mutex<Option<RevisionRequest>>,
     /// Allows only one [`RevisionRequest`] in flight.
     request_lock: tokio::sync::Mutex<()>,
@@ -73,11 +78,17 @@ pub(crate) struct EndpointCheck {
     pub(crate) has_usable_endpoint: bool,
     /// For each endpoint that belongs to another cluster, how that is known.
     pub(crate) wrong_endpoints: Vec<String>,
-    /// The errors of the remaining endpoints.
-    pub(crate) errors: Vec<String>,
+    /// The remaining endpoints, and their errors.
+    pub(crate) errors: Vec<(String, String)>,
 }
 
 impl EndpointCheck {
+    /// Whether every endpoint that failed was restored or compacted.
+    pub(crate) fn has_only_history_errors(&self) -> bool {
+        let errors = self.errors.iter().map(|(_, error)| error);
+        self.wrong_endpoints.iter().chain(errors).all(|error| is_history_error(error))
+    }
+
     pub(crate) fn wrong_cluster_error(&self) -> Option<RequestError> {
         let reasons = &self.wrong_endpoints;
         (!reasons.is_empty()).then(|| wrong_cluster_error(&reasons.join("; ")))
@@ -118,11 +129,13 @@ impl SourceCluster {
     pub fn new(endpoints: &[String], options: DialOptions) -> Result<Arc<Self>, DialError> {
         let identity = Arc::new(SourceIdentity::default());
         let options = DialOptions { verifier: Some(Arc::clone(&identity) as _), ..options };
-        let cluster = Cluster::new(endpoints, options)?;
+        let cluster = Cluster::new(endpoints, options.clone())?;
         Ok(Arc::new_cyclic(|weak_self| Self {
             cluster,
             identity,
             endpoints: endpoints.to_vec(),
+            options,
+            advertised: Mutex::default(),
             next_revision_request: Mutex::default(),
             request_lock: tokio::sync::Mutex::default(),
             weak_self: weak_self.clone(),
@@ -140,7 +153,7 @@ impl SourceCluster {
         let cluster_id = self.header().await?.cluster_id;
         let pinned = self.identity.pin(cluster_id);
 
-        let wrong_endpoints = self.check_endpoints().await.wrong_endpoints;
+        let wrong_endpoints = self.check_endpoints(false).await.wrong_endpoints;
         if wrong_endpoints.is_empty() {
             return Ok(pinned);
         }
@@ -200,25 +213,74 @@ impl SourceCluster {
         endpoints.into_iter().next().unwrap_or_default()
     }
 
-    /// Checks every endpoint, and reopens its connection if that is lost.
-    pub(crate) async fn check_endpoints(&self) -> EndpointCheck {
+    /// Checks every endpoint, and reopens its connection if that is lost. `verify_again` also
+    /// verifies connections that have passed before.
+    pub(crate) async fn check_endpoints(&self, verify_again: bool) -> EndpointCheck {
         let mut check = EndpointCheck::default();
-        for (endpoint, result) in self.cluster.check_endpoints(CHECK_TIMEOUT).await {
+        for (endpoint, result) in self.cluster.check_endpoints(CHECK_TIMEOUT, verify_again).await {
             let Err(status) = result else {
                 check.has_usable_endpoint = true;
                 continue;
             };
             match wrong_cluster_reason(&status) {
                 Some(reason) => check.wrong_endpoints.push(reason.to_owned()),
-                None => check.errors.push(format!("{endpoint}: {}", status.message())),
+                None => check.errors.push((endpoint, status.message().to_owned())),
             }
         }
         check
     }
 
-    /// Describes each endpoint from which anything comes back, even an error.
-    pub(crate) async fn responding_endpoints(&self) -> Vec<String> {
-        self.cluster.responding_endpoints().await
+    /// Whether a server is at this endpoint, even if it only returns errors or is stalled.
+    pub(crate) async fn is_present(&self, endpoint: &str) -> bool {
+        self.cluster.sign_of_life(endpoint).await.is_some()
+    }
+
+    /// Remembers the client URLs of the source's members, because the endpoints may omit some.
+    pub(crate) async fn update_advertised_urls(&self) -> Result<(), RequestError> {
+        let list: MemberListResponse =
+            self.invoke(&rpc::MEMBER_LIST, &MemberListRequest::default()).await?;
+        let mut urls: Vec<String> =
+            list.members.into_iter().flat_map(|member| member.client_ur_ls).collect();
+        urls.retain(|url| !self.endpoints.contains(url));
+
+        let is_plaintext = |url: &String| url.starts_with("http://");
+        let mut advertised = self.advertised.lock();
+        advertised.retain(|url, _| urls.contains(url));
+        for url in urls {
+            let mut options = self.options.clone();
+            // Do not expose a password that the configured endpoints protect.
+            if is_plaintext(&url) && !self.endpoints.iter().any(is_plaintext) {
+                options.credentials = None;
+            }
+            // Nothing can listen at an invalid URL.
+            if !advertised.contains_key(&url)
+                && let Ok(client) = Cluster::new(std::slice::from_ref(&url), options)
+            {
+                advertised.insert(url, client);
+            }
+        }
+        Ok(())
+    }
+
+    /// Forgets the URLs of a former source.
+    pub(crate) fn forget_advertised_urls(&self) {
+        self.advertised.lock().clear();
+    }
+
+    /// Describes each endpoint and advertised URL at which the source may be running.
+    pub(crate) async fn signs_of_life(&self) -> Vec<String> {
+        let configured = self.endpoints.iter().map(|name| self.cluster.sign_of_life(name));
+        let advertised = self.advertised.lock().clone();
+        let advertised = advertised.into_iter().map(|(url, client)| async move {
+            let sign = client.sign_of_life(&url).await?;
+            // This cluster may have taken over the address, and `localhost` can lead anywhere.
+            let (_, result) = client.check_endpoints(CHECK_TIMEOUT, true).await.pop()?;
+            let is_another_cluster = result.as_ref().err().and_then(wrong_cluster_reason).is_some();
+            (!is_another_cluster).then(|| format!("{sign}, and the source has advertised it"))
+        });
+
+        let (configured, advertised) = tokio::join!(join_all(configured), join_all(advertised));
+        configured.into_iter().chain(advertised).flatten().collect()
     }
 
     /// The endpoints as configured.

@@ -19,6 +19,9 @@ use crate::output::json;
 /// minimum lease TTL of 2 s, so that leases do not expire in that cluster before the rollback.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+const NO_LEADER: &str =
+    "the leader did not respond, so this is one member's status, which may be out of date";
+
 const MAX_PAUSE_FLAG: FlagSpec =
     flag("max-pause", Kind::Duration, "2s", "Abort if writes are paused for longer than this");
 
@@ -74,10 +77,22 @@ async fn connect_to_leader(context: &Context) -> Result<Client, Failure> {
     }
 }
 
+async fn read_status(client: Client) -> Result<MirrorStatusResponse, Failure> {
+    client.with_timeout(client.mirror().mirror_status(MirrorStatusRequest::default())).await
+}
+
 async fn status(context: Context) -> Result<(), Failure> {
-    let client = connect_to_leader(&context).await?;
-    let response =
-        client.with_timeout(client.mirror().mirror_status(MirrorStatusRequest::default())).await?;
+    let from_leader = async { read_status(connect_to_leader(&context).await?).await };
+    // The status matters most in an outage.
+    let response = match from_leader.await {
+        Ok(response) => response,
+        Err(_) => {
+            let mut response = read_status(context.client().await?).await?;
+            response.blockers.insert(0, NO_LEADER.to_owned());
+            response
+        }
+    };
+
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let mut text = match response.stage.as_str() {
         "" | mirror_stage::AUTHORITATIVE if response.last_revision == 0 => {
