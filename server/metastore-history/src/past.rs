@@ -10,7 +10,7 @@ use metastore_undo_planner::kubernetes::{SNAPSHOT_VOLUMES, VOLUMES};
 
 use crate::clock::RevisionTime;
 use crate::format::Event;
-use crate::incident::{Change, DIRECT_WRITE, Detector, Incident, are_close_in_time};
+use crate::incident::{DIRECT_WRITE, Detector, Incident, are_close_in_time};
 use crate::reader::{Coverage, FROM_FLAG_HINT, Reader};
 use crate::saved;
 use crate::selection::{Selection, State, Subject, apply, deep_copy, prefix_range};
@@ -483,14 +483,22 @@ impl RestorePointSearch<'_> {
                     // In a cascade, the edit of an encrypted object is most likely its deletion mark.
                     let may_be_mark = event.pair.version > 1
                         && registry.object(&event.pair).is_some_and(|object| !object.is_readable());
-                    let is_earlier = |change: &Change| {
+                    let key = &event.pair.key;
+                    let Some(change) = incident.changes.get(key).filter(|change| {
                         when.revision < change.when.revision
-                            && !(may_be_mark && change.cause.is_some())
+                            && past.selection.contains(key)
+                            && !is_released(event)
+                    }) else {
+                        continue;
                     };
-                    if incident.changes.get(&event.pair.key).is_some_and(is_earlier)
-                        && past.selection.contains(&event.pair.key)
-                        && !is_released(event)
-                    {
+
+                    if may_be_mark && change.cause.is_some() {
+                        past.warnings.push(format!(
+                            "the encrypted edit of {} may be its deletion mark, and is not restored; to restore it, use --at={}",
+                            crate::text::printable(key),
+                            when.revision
+                        ));
+                    } else {
                         apply(&mut past.state, event);
                     }
                 }

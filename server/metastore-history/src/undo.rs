@@ -326,19 +326,24 @@ impl Undo<'_> {
         let Self { cluster, past, flags, .. } = *self;
         let pause = plan.needs_stopped_controllers();
         let pause = pause.then(|| Pause::new(cluster, &past.selection.registry));
-        let fresh_plan = (flags.yes && pause.is_none()).then_some(plan);
 
         let work = async {
-            if let Some(pause) = &pause {
-                let _progress = ProgressReporter::with_message("Stopping kube-controller-manager");
-                let stopped = if flags.controllers_stopped {
-                    pause.verify_stopped().await
-                } else {
-                    pause.stop_controllers(&past.leases).await
-                };
-                stopped.context("nothing was written")?;
+            let writer = Writer { cluster, pause: pause.as_ref() };
+            let Some(pause) = &pause else {
+                return self.execute(flags.yes.then_some(plan), &writer).await;
+            };
+
+            let progress = ProgressReporter::with_message("Stopping kube-controller-manager");
+            if flags.controllers_stopped {
+                pause.verify_stopped().await.context("nothing was written")?;
+            } else {
+                let lease = pause.find_lease_in_use(&past.leases).await;
+                let lease = lease.context("nothing was written")?;
+                self.retain_volumes(plan).await?;
+                pause.stop_controllers(lease).await.context("nothing was restored")?;
             }
-            self.execute(fresh_plan, &Writer { cluster, pause: pause.as_ref() }).await
+            drop(progress);
+            self.execute(None, &writer).await
         };
         let outcome = tokio::select! {
             outcome = work => outcome,
@@ -355,6 +360,9 @@ impl Undo<'_> {
                 )),
             }
         }
+        self.printer.policy_commands(
+            "only after a repeated undo has restored their claims, set the volumes' policies back:",
+        );
         self.print_revert_command();
 
         if self.saved_writes.changes.is_empty() {
@@ -367,6 +375,38 @@ impl Undo<'_> {
             ),
             None => "the undo stopped partway; repeat it".to_owned(),
         })
+    }
+
+    /// Protects the existing volumes, because a deletion in progress goes on until the controllers
+    /// have stopped.
+    async fn retain_volumes(&mut self, mut plan: Plan) -> anyhow::Result<()> {
+        let writer = Writer { cluster: self.cluster, pause: None };
+        for _ in 0..MAX_STALLED_PLANS {
+            self.save_overwritten(&plan.urgent_writes)?;
+
+            let mut has_conflict = false;
+            let mut record = |write: &Write, outcome: Outcome| {
+                let Outcome::Written(revision) = outcome else {
+                    has_conflict = true;
+                    return;
+                };
+                self.printer.written(&plan, write, revision);
+                // A terminating volume is written again, to cancel its deletion.
+                let confirmed = self.confirmed.writes.get(write.key());
+                if confirmed.is_some_and(|confirmed| confirmed.action == Action::Change) {
+                    self.confirmed.finished.insert(write.key().clone());
+                }
+            };
+            for write in plan.urgent_writes.chunks(1) {
+                writer.write(write, &mut record).await?;
+            }
+
+            if !has_conflict {
+                break;
+            }
+            (plan, _) = self.plan_once().await?;
+        }
+        Ok(())
     }
 
     async fn execute(
@@ -413,17 +453,23 @@ impl Undo<'_> {
     }
 
     /// Plans the remaining confirmed writes, and prints how that plan differs from the last one.
-    async fn plan_again(&mut self) -> anyhow::Result<Plan> {
-        let registry = &self.past.selection.registry;
-        loop {
-            let now = self.observer.observe().await?;
-            let confirmed = &self.confirmed;
-            let plan = self.observer.plan(&now, &|write| confirmed.allows(registry, write));
+    /// Also returns whether it has new writes.
+    async fn plan_once(&mut self) -> anyhow::Result<(Plan, bool)> {
+        let now = self.observer.observe().await?;
+        let (confirmed, registry) = (&self.confirmed, &self.past.selection.registry);
+        let plan = self.observer.plan(&now, &|write| confirmed.allows(registry, write));
 
-            let is_new = |key: &Bytes| !confirmed.writes.contains_key(key);
-            let has_grown = plan.writes.iter().any(|write| is_new(write.key()));
-            self.printer.changed_plan(&plan, &is_new, &|key| confirmed.is_pending(key));
-            self.confirmed.add(&plan);
+        let is_new = |key: &Bytes| !confirmed.writes.contains_key(key);
+        let has_grown = plan.writes.iter().any(|write| is_new(write.key()));
+        self.printer.changed_plan(&plan, &is_new, &|key| confirmed.is_pending(key));
+        self.confirmed.add(&plan);
+        Ok((plan, has_grown))
+    }
+
+    /// Plans until the plan stops growing.
+    async fn plan_again(&mut self) -> anyhow::Result<Plan> {
+        loop {
+            let (plan, has_grown) = self.plan_once().await?;
             if !has_grown {
                 return Ok(plan);
             }

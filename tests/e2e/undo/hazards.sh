@@ -148,7 +148,7 @@ incident_finalizer() {
 
     undo 0 secret/guarded --dry-run
     undo_said "check .*marked it for deletion"
-    earlier=$(grep -o -- '--at=[0-9]*' "$work/undo-output" | tail -n 1)
+    earlier=$(grep 'marked it for deletion' "$work/undo-output" | grep -o -- '--at=[0-9]*')
     undo 0 secret/guarded "$earlier"
     output_is guarded kubectl get secret guarded -o jsonpath='{.metadata.name}{.metadata.deletionTimestamp}'
     wait_for_controllers

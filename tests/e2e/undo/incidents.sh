@@ -132,12 +132,12 @@ check_recovered() {
     no_file_is_lost
 }
 
-# recover NAMESPACE PATTERN [CHECK]: one undo of the first incident must restore the recorded state.
+# recover NAMESPACE PATTERN [CHECK [FLAG…]]: one undo of the first incident must restore the recorded state.
 recover() {
     local old_leader
     old_leader=$(leader)
     expect_incident "$2"
-    undo 0 "$incident" --from="$work/history"
+    undo 0 "$incident" --from="$work/history" "${@:4}"
     check_recovered "$1" "${3:-}"
     if grep -q '^  pause' "$work/undo-output"; then [ "$(leader)" != "$old_leader" ]; fi
 }
@@ -251,7 +251,7 @@ incident_passwords() {
     passwords old | apply_stdin
     record_state ninth
     passwords new | apply_stdin
-    recover ninth "changed 3 objects in ninth: 3 Secrets"
+    recover ninth "changed 3 objects in ninth: 3 Secrets" matches_recorded_state --with-unchecked
 }
 
 # argoproj/argo-cd#18780: an ApplicationSet deletes its Application, whose finalizer deletes the workloads.
@@ -275,7 +275,7 @@ incident_apply() {
     application sixth staging | apply_stdin
     { volume sixth-orders Delete && claim sixth orders; } | apply_stdin
     eventually "the newer PVC is bound" pvcs_are_bound sixth
-    "$history" undo "incident/$(newest_incident)" --diff --dry-run | tee "$work/diff"
+    "$history" undo "incident/$(newest_incident)" --diff --dry-run --with-unchecked | tee "$work/diff"
     grep -q '+ .data.stage: "production"' "$work/diff"
     if grep secret-of "$work/diff"; then return 1; fi
     print_state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' >"$work/others"
@@ -284,7 +284,7 @@ incident_apply() {
         print_state | grep -vE '(ConfigMap|Secret|Service|Deployment) sixth/' | diff "$work/others" - >&2 &&
             application sixth production | kubectl diff -f - >&2
     }
-    recover sixth "changed 6 objects in sixth.* kubectl" is_restored
+    recover sixth "changed 6 objects in sixth.* kubectl" is_restored --with-unchecked
 }
 
 # pick WORD…: stores a random WORD in `picked`. Printing it would need a subshell, which would not advance RANDOM.

@@ -17,9 +17,9 @@ fn lease(holder: &str, seconds: u32, renewed: &str) -> Value {
     json!({"spec": {"holderIdentity": holder, "leaseDurationSeconds": seconds, "renewTime": renewed}})
 }
 
-/// A time that differs from that of every other renewal.
+/// A time that differs from that of every other renewal, and is never too old.
 fn new_time() -> String {
-    format!("2026-12-20T12:00:00.{:06}Z", rand::random_range(0..1_000_000))
+    format!("2200-12-20T12:00:00.{:06}Z", rand::random_range(0..1_000_000))
 }
 
 struct RunningUndo(KillOnDrop);
@@ -195,6 +195,15 @@ async fn nothing_is_written_unless_the_controllers_are_known_to_obey_the_lease()
             assert_eq!(setup.revision().await, revision);
         }
 
+        // The Lease was in use at the restore point, but that was long ago.
+        let setup = ArchiveFixture::with_shop_namespace().await;
+        for path in ["leases/kube-system/apiserver", LEASE, OBJECT] {
+            setup.store(path, stale()).await;
+        }
+        setup.remove(OBJECT).await;
+        setup.remove(LEASE).await;
+        RunningUndo::start(&setup, &[]).finish(1, "has no leader Lease");
+
         let setup = ArchiveFixture::with_leader(stale()).await;
         RunningUndo::start(&setup, &["--controllers-stopped"]).finish(0, "");
         assert!(setup.exists(OBJECT).await);
@@ -210,6 +219,34 @@ async fn the_flag_is_rejected_while_a_leader_renews_the_lease() {
         setup.lead_until_stopped(&mut undo, LONG_SECONDS).await;
         undo.finish(1, "still renews the leader Lease");
         assert!(!setup.exists(OBJECT).await);
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_are_retained_before_the_pause_and_an_interrupted_undo_prints_their_policies() {
+    with_test_timeout(async {
+        let setup = ArchiveFixture::with_leader(lease("leader", LONG_SECONDS, &new_time())).await;
+        let (pvc, pv) = ("persistentvolumeclaims/shop/data", "persistentvolumes/disk");
+        let claim = json!({"namespace": "shop", "name": "data", "uid": pvc});
+        let spec = json!({"claimRef": claim, "persistentVolumeReclaimPolicy": "Delete"});
+        setup.store(pvc, json!({"spec": {"volumeName": "disk"}})).await;
+        let at = format!("--at={}", setup.store(pv, json!({"spec": spec})).await);
+        let metadata = json!({"deletionTimestamp": "2026-12-20T12:03:17Z"});
+        setup.store("namespaces/shop", json!({"metadata": metadata})).await;
+
+        let mut command = setup.command(&["undo", "namespace/shop", &at, "--yes"]);
+        let undo = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut undo = RunningUndo(KillOnDrop(undo));
+        setup.lead_until_stopped(&mut undo, LONG_SECONDS).await;
+        let volumes = setup.keys("/registry/persistentvolumes/").await;
+        assert_contains(&volumes.into_values().next().unwrap().0, "Retain");
+
+        let stdout = undo.0.0.stdout.take().unwrap();
+        undo.signal(Signal::INT);
+        undo.finish(1, "interrupted");
+        let text = std::io::read_to_string(stdout).unwrap();
+        assert_contains(&text, "kubectl patch persistentvolumes disk");
     })
     .await;
 }

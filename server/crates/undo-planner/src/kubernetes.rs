@@ -58,6 +58,8 @@ const CONTROLLER_ANNOTATIONS: [&str; 5] = [
     "volume.kubernetes.io/",
     "volume.beta.kubernetes.io/",
 ];
+/// The fields of a PV's `spec` that name a disk without CSI.
+const DISK_SOURCES: [&str; 6] = ["fc", "hostPath", "iscsi", "local", "nfs", "rbd"];
 /// kubectl's short names for resources.
 const SHORT_NAMES: [(&str, &str); 19] = [
     ("cj", "cronjobs"),
@@ -459,9 +461,10 @@ impl Object<'_> {
             }
             VOLUMES => {
                 let handle = field("/spec/csi/volumeHandle").as_str();
-                Vec::from_iter(
-                    handle.map(|handle| format!("{} {handle}", field("/spec/csi/driver"))),
-                )
+                let csi = handle.map(|handle| format!("{} {handle}", field("/spec/csi/driver")));
+                let sources = DISK_SOURCES.iter().filter_map(|name| field("/spec").get(name));
+                let nodes = field("/spec/nodeAffinity");
+                sources.map(|source| format!("{source} {nodes}")).chain(csi).collect()
             }
             "resourceclaims" => items(field("/status/allocation/devices/results"))
                 .map(|used| format!("{} {} {}", used["driver"], used["pool"], used["device"]))

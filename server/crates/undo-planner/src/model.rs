@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, short = 'l', value_delimiter = ',', value_name = "LABELS", value_parser = parse_selector)]
     pub selector: Vec<String>,
     /// Also restore these Kubernetes resources: pods, events, leases, endpoints, endpointslices,
-    /// and unfinished jobs, which run again
+    /// and unfinished jobs and outdated cronjobs, which may run again
     #[arg(long, value_delimiter = ',', value_name = "RESOURCES")]
     pub with: Vec<String>,
     /// Exclude these Kubernetes resources, for example cronjobs
@@ -116,6 +116,8 @@ pub struct Past {
     pub edits: HashMap<Bytes, Option<u64>>,
     /// Whether the undo reverts an earlier undo.
     pub is_revert: bool,
+    /// Whether each deleted key has the value that it had just before its deletion.
+    pub has_last_versions: bool,
     /// Whether the values may come from another cluster.
     pub may_be_other_cluster: bool,
 }
@@ -280,6 +282,9 @@ impl Write {
 pub struct Plan {
     /// In the order in which they must be written. It is safe to stop after any of them.
     pub writes: Vec<Write>,
+    /// The edits that give existing volumes the policy `Retain`. They must not wait until the
+    /// controllers have stopped, and afterwards the rest needs a new plan.
+    pub urgent_writes: Vec<Write>,
     /// The keys that differ from the restore point but are not restored, grouped by the reason.
     pub skipped: BTreeMap<Reason, Vec<Item>>,
     /// The written keys that the user should verify, grouped by the warning.

@@ -96,7 +96,14 @@ impl<'a> Objects<'a> {
         let action = action(old, live);
 
         if let Some(reason) = self.exclusion(object) {
-            return if action == Action::Create { Err(reason) } else { Ok(None) };
+            let is_requested = self.is_requested(action, object, live);
+            let is_requested = is_requested.unwrap_or_else(|reason| reason.is_omission);
+            return match (action, reason) {
+                (Action::Create, _) => Err(reason),
+                _ if reason == FILTERED_OUT || !is_requested => Ok(None),
+                (Action::Delete, BARE_POD) => Err(TRANSIENT),
+                _ => Err(reason),
+            };
         }
         if old.is_some_and(Object::is_terminating) {
             return match live {
@@ -125,14 +132,18 @@ impl<'a> Objects<'a> {
         let mut write = Write::new(registry, action, current, target.cloned());
         if let Some(old) = old {
             self.live.encodings.check(self.input, old)?;
-            self.check_target(action, old, live)?;
             if let Some((live, target)) = live.zip(write.target.as_mut())
-                && action == Action::Change
-                && old.can_be_checked()
-                && live.can_be_checked()
+                && action != Action::Replace
             {
-                target.value = old.as_edit_of(live).ok_or(CANNOT_MERGE)?;
+                if old.can_be_checked() && live.can_be_checked() {
+                    let reverts = self.input.may_overwrite(&old.pair.key)?;
+                    target.value = old.as_edit_of(live, reverts).ok_or(CANNOT_MERGE)?;
+                } else if !options.with_unchecked {
+                    return Err(OLD_OWNERS);
+                }
             }
+            let target = write.target.as_ref().and_then(|pair| registry.object(pair));
+            self.check_target(action, &target.ok_or(UNDECODABLE)?, live)?;
             volumes::retain(registry, &mut write)?;
         }
         Ok(Some(write))
@@ -274,15 +285,26 @@ impl<'a> Objects<'a> {
         }
     }
 
-    /// Checks what the API server or a controller would make of the old value.
+    /// Checks what the API server or a controller would make of the value to write.
     fn check_target(
         &self,
         action: Action,
         old: &Object,
         live: Option<&Object>,
     ) -> Result<(), Reason> {
-        if action != Action::Change && old.is_unfinished_job() && !self.is_named(old) {
-            return Err(UNFINISHED_JOB);
+        // Selecting a Job does not show that the user knows that it would run again.
+        let Input { options, past, .. } = *self.input;
+        let may_run = past.is_revert || options.with.iter().any(|word| old.matches_resource(word));
+        if action != Action::Change && !may_run {
+            if old.is_unfinished_job() {
+                return Err(UNFINISHED_JOB);
+            }
+            let has_last_status =
+                past.has_last_versions || action == Action::Create && live.is_some();
+            let is_suspended = old.json()["spec"]["suspend"] == true;
+            if old.name.resource == "cronjobs" && !has_last_status && !is_suspended {
+                return Err(REPEATS_RUN);
+            }
         }
 
         let Some(live) = live.filter(|live| old.can_be_checked() && live.uid() == old.uid()) else {
@@ -332,6 +354,8 @@ impl<'a> Objects<'a> {
                 && live.is_some_and(|live| live.name.is_namespace_or_crd())
         });
         plan.writes.extend(order::sort(&after, writes));
+        let urgent = plan.writes.iter().filter_map(|write| volumes::urgent_write(&after, write));
+        plan.urgent_writes = urgent.collect();
     }
 
     fn add_warnings(&self, after: &After, write: &Write, plan: &mut Plan) {

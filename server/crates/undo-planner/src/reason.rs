@@ -32,6 +32,11 @@ pub const UNCONFIRMED: Reason =
 pub const BARE_POD: Reason = omit("not managed by a controller; use --with=pods to restore");
 pub const UNFINISHED_JOB: Reason =
     omit("unfinished at the restore point, so it would run again; use --with=jobs to restore");
+pub const REPEATS_RUN: Reason =
+    omit("may repeat a run since the restore point; use --with=cronjobs to restore");
+pub const OLD_OWNERS: Reason = omit(
+    "encrypted, so its finalizers and owners would be reverted, too; use --with-unchecked to include",
+);
 pub const NO_LABELS: Reason = omit("the labels are encrypted, so --selector cannot be applied");
 pub const LEASED: Reason =
     omit("attached to a lease, so possibly a lock; use --with-leases to include");

@@ -42,6 +42,7 @@ impl<'a> Observer<'a> {
             state: past.state.clone(),
             edits: past.edit_fingerprints.clone(),
             is_revert: past.is_revert(),
+            has_last_versions: past.cause.is_some() && !options.overwrite && !options.exact,
             may_be_other_cluster: past.may_be_other_cluster,
         };
         let (volume_history, live_volumes) = Default::default();

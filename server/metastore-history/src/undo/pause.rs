@@ -25,6 +25,8 @@ const HOLDER_PREFIX: &str = "metastore-history-undo_";
 const DEFAULT_DURATION: Duration = Duration::from_secs(15);
 /// How far the clocks of two control-plane machines may differ.
 const CLOCK_SKEW: Duration = Duration::from_secs(60);
+/// For how long a renewal shows that the controllers obey the Lease. They may be reconfigured.
+const EVIDENCE_LIFETIME: Duration = Duration::from_secs(3600);
 const RENEWALS_PER_DURATION: u32 = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,7 +37,7 @@ const STOP_THEM: &str = "Stop every kube-controller-manager (with kubeadm, move 
 const ANOTHER_UNDO: &str = "another undo has stopped kube-controller-manager; wait until it ends";
 
 /// A readable Lease.
-struct Lease {
+pub struct Lease {
     pair: KeyValue,
     /// Empty if the Lease is released.
     holder: String,
@@ -139,10 +141,8 @@ impl Pause {
         Self { lock: Arc::new(lock), renewals: OnceLock::new() }
     }
 
-    /// Takes the Lease, and waits until its previous holder has exited. `past_leases` are the
-    /// Leases of `kube-system` at the restore point.
-    pub async fn stop_controllers(&self, past_leases: &State) -> anyhow::Result<()> {
-        let (lease, expected) = self.find_lease_in_use(past_leases).await?;
+    /// Takes the Lease, and waits until its previous holder has exited.
+    pub async fn stop_controllers(&self, (lease, expected): (Lease, i64)) -> anyhow::Result<()> {
         let duration = self.take(lease, expected).await?;
 
         let lock = self.lock.clone();
@@ -169,7 +169,8 @@ impl Pause {
 
     /// Establishes that the controllers obey the Lease: they do not if leader election is disabled,
     /// or uses another name. Returns the Lease, and its mod revision or 0 if it is deleted.
-    async fn find_lease_in_use(&self, past_leases: &State) -> anyhow::Result<(Lease, i64)> {
+    /// `past_leases` are the Leases of `kube-system` at the restore point.
+    pub async fn find_lease_in_use(&self, past_leases: &State) -> anyhow::Result<(Lease, i64)> {
         let past = lease_in_use(&self.lock.registry, past_leases);
         // After a wipe, the controllers lack the permission to create the Lease again.
         let Some(first) = self.lock.read().await? else {
@@ -274,7 +275,7 @@ impl Pause {
     }
 }
 
-/// Returns the leader Lease if it was being renewed, as the other Leases were.
+/// Returns the leader Lease if it was being renewed recently, as the other Leases were.
 fn lease_in_use(registry: &Registry, leases: &State) -> Option<Lease> {
     let key = registry.leader_lease_key();
     let leader = Lease::decode(registry, leases.get(&key)?)?;
@@ -282,5 +283,6 @@ fn lease_in_use(registry: &Registry, leases: &State) -> Option<Lease> {
     let now = others.filter_map(|pair| Lease::decode(registry, pair)?.renewed).max()?;
 
     let expiry = leader.renewed?.checked_add(leader.duration + CLOCK_SKEW).ok()?;
-    (!leader.holder.is_empty() && now <= expiry).then_some(leader)
+    let is_recent = Timestamp::now() <= leader.renewed?.checked_add(EVIDENCE_LIFETIME).ok()?;
+    (!leader.holder.is_empty() && now <= expiry && is_recent).then_some(leader)
 }

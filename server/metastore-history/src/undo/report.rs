@@ -55,7 +55,7 @@ pub struct Printer<'a> {
     dropped: HashSet<Bytes>,
     /// The confirmed writes that were not made, by the reason.
     failures: BTreeMap<String, Vec<Item>>,
-    policy_commands: Vec<String>,
+    policy_commands: BTreeSet<String>,
 }
 
 impl<'a> Printer<'a> {
@@ -254,12 +254,21 @@ impl<'a> Printer<'a> {
         };
         self.line(&format!("{summary} in {:.1} s", duration.as_secs_f64()));
 
-        let commands = std::mem::take(&mut self.policy_commands);
-        if !commands.is_empty() && has_failures {
+        if has_failures && !self.policy_commands.is_empty() {
             // The claim of a volume may be missing, and then the command would delete the data.
+            self.policy_commands.clear();
             self.line("keep the policy Retain until each volume is bound to its claim again");
-        } else if !commands.is_empty() {
-            self.line("when the applications work again, you can set the volumes' policies back:");
+        }
+        self.policy_commands(
+            "when the applications work again, you can set the volumes' policies back:",
+        );
+    }
+
+    /// Prints the commands that set the replaced policies back, unless they are printed already.
+    pub fn policy_commands(&mut self, heading: &str) {
+        let commands = std::mem::take(&mut self.policy_commands);
+        if !commands.is_empty() {
+            self.line(heading);
             commands.iter().for_each(|command| self.line(&format!("  {command}")));
         }
     }

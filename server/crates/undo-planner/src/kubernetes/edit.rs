@@ -6,11 +6,16 @@ use bytes::Bytes;
 use prost::encoding::{int32, int64, string};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::{Object, PROTOBUF, protobuf};
+use super::{CRDS, NAMESPACES, Object, PROTOBUF, protobuf};
+
+/// The finalizers that the API server adds when it marks an object for deletion.
+const DELETION_FINALIZERS: [&str; 3] =
+    ["foregroundDeletion", "orphan", "customresourcecleanup.apiextensions.k8s.io"];
 
 /// A field's new value.
 pub(super) enum Scalar<'a> {
     Text(&'a str),
+    Texts(&'a [String]),
     Number(i64),
     MicroTime(jiff::Timestamp),
 }
@@ -39,6 +44,7 @@ impl Editor {
             Self::Json(json) => {
                 let value = match value {
                     Scalar::Text(text) => to_raw_value(text),
+                    Scalar::Texts(texts) => to_raw_value(texts),
                     Scalar::Number(number) => to_raw_value(&number),
                     Scalar::MicroTime(time) => to_raw_value(&format!("{time:.6}")),
                 };
@@ -49,6 +55,7 @@ impl Editor {
                 let number = *path.last()?;
                 match value {
                     Scalar::Text(text) => string::encode(number, &text.to_owned(), &mut field),
+                    Scalar::Texts(texts) => string::encode_repeated(number, texts, &mut field),
                     Scalar::Number(value) => int64::encode(number, &value, &mut field),
                     Scalar::MicroTime(time) => {
                         let mut inner = Vec::new();
@@ -109,14 +116,32 @@ fn replace_json(
 
 impl Object<'_> {
     /// Returns this old version as an edit of `live`: with the live status, finalizers and owners,
-    /// and the next generation.
-    pub(crate) fn as_edit_of(&self, live: &Object) -> Option<Bytes> {
+    /// the next generation, and no trace of a deletion. Unless it `reverts`, the edit keeps all
+    /// other live fields, too.
+    pub(crate) fn as_edit_of(&self, live: &Object, reverts: bool) -> Option<Bytes> {
         (self.api_version == live.api_version && self.kind == live.kind).then_some(())?;
         let source = Editor::new(live)?;
-        let mut editor = Editor::new(self)?
+        let mut editor = Editor::new(if reverts { self } else { live })?
             .copy(&["status"], &source)?
             .copy(&["metadata", "finalizers"], &source)?
             .copy(&["metadata", "ownerReferences"], &source)?;
+
+        if live.is_terminating() {
+            let old = Editor::new(self)?;
+            let mut finalizers = live.metadata.as_ref()?.finalizers.clone();
+            finalizers.retain(|name| !DELETION_FINALIZERS.contains(&&name[..]));
+            editor = editor
+                .copy(&["metadata", "deletionTimestamp"], &old)?
+                .copy(&["metadata", "deletionGracePeriodSeconds"], &old)?
+                .set(&["metadata", "finalizers"], Scalar::Texts(&finalizers))?;
+
+            // These also record their deletion outside the metadata.
+            if self.name.resource == NAMESPACES {
+                editor = editor.copy(&["spec"], &old)?.copy(&["status"], &old)?;
+            } else if self.name.resource == CRDS && live.json()["status"].is_object() {
+                editor = editor.copy(&["status", "conditions"], &old)?;
+            }
+        }
 
         if let Some(generation) = live.json()["metadata"]["generation"].as_i64() {
             let next = Scalar::Number(generation.checked_add(1)?);

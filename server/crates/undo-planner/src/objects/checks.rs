@@ -45,7 +45,7 @@ pub fn check(after: &After, write: &Write) -> Check {
         check_webhooks(after, object, live)?;
         check_stored_versions(object, live)?;
     }
-    volumes::protection(after, write).map(drop)
+    volumes::check_protection(after, write)
 }
 
 fn check_namespace_and_crd(after: &After, write: &Write, object: &Object) -> Check {
@@ -139,10 +139,20 @@ fn check_owners(after: &After, object: &Object) -> Check {
 }
 
 fn check_binding(after: &After, claim: &Object) -> Check {
-    let registry = after.input.registry;
-    let volume = registry.bound_volume_key(claim).and_then(|key| registry.volume(after.get(&key)?));
-    let bound_claim = volume.and_then(|volume| volume.claim);
-    require(bound_claim.is_none_or(|(_, uid)| Some(&uid[..]) == claim.uid()), VOLUME_TAKEN)
+    let volume = after.input.registry.bound_volume_key(claim).and_then(|key| after.get(&key));
+    let Some(spec) = volume.map(|volume| &volume.json()["spec"]) else { return Ok(()) };
+
+    // A volume can be reserved for a claim by name, without a UID.
+    let reference = spec.get("claimRef").unwrap_or(&spec["volumeSnapshotRef"]);
+    let fields = [
+        ("namespace", claim.name.namespace),
+        ("name", Some(claim.name.name)),
+        ("uid", claim.uid()),
+    ];
+    let agrees = |(field, actual): (&str, Option<&str>)| {
+        reference[field].as_str().is_none_or(|text| text.is_empty() || Some(text) == actual)
+    };
+    require(fields.into_iter().all(agrees), VOLUME_TAKEN)
 }
 
 /// With `whenScaled: Delete`, the controller deletes the claims outside the range of replicas.

@@ -20,7 +20,7 @@ pub struct Live<'a> {
     volumes: HashMap<Bytes, Vec<&'a [u8]>>,
     /// The keys of the objects whose owners are unknown.
     unreadable: Vec<&'a [u8]>,
-    /// Whether the claim and the policy of some volume are unknown.
+    /// Whether the claim and the policy of some volume are unknown, or cannot be edited.
     pub has_unreadable_volume: bool,
 }
 
@@ -51,7 +51,10 @@ impl<'a> Live<'a> {
                 live.volumes.entry(claim).or_default().push(key);
             }
             live.unreadable.extend((!object.is_readable()).then_some(key));
-            live.has_unreadable_volume |= object.name.is_volume() && !object.can_be_checked();
+            live.has_unreadable_volume |= object.name.is_volume()
+                && registry.volume(&object).is_none_or(|volume| {
+                    volume.deletes_data() && object.with_retain_policy().is_none()
+                });
             live.objects.insert(key, object);
         }
         live

@@ -65,6 +65,23 @@ fn prerequisites(after: &After, write: &Write) -> BTreeSet<Bytes> {
     ancestors
 }
 
+/// Returns the dependents that must be removed before `write` removes their owner. If one of them
+/// has changed since the plan, it would otherwise be left to the garbage collector.
+fn removed_dependents(after: &After, write: &Write) -> Vec<Bytes> {
+    let is_removal = matches!(write.action, Action::Delete | Action::Replace);
+    let owner = after.live.get(write.key()).filter(|live| is_removal && !live.name.is_volume());
+    let (mut owners, mut keys) = (Vec::from_iter(owner.and_then(Object::uid)), BTreeSet::new());
+    while let Some(owner) = owners.pop() {
+        for dependent in after.live.dependents(owner) {
+            owners.extend(dependent.uid().filter(|_| keys.insert(dependent.pair.key.clone())));
+        }
+    }
+
+    // A replaced dependent may need its replaced owner first.
+    let comes_first = |other: &Write| [write.action, other.action].contains(&Action::Delete);
+    keys.into_iter().filter(|key| after.write(key).is_some_and(comes_first)).collect()
+}
+
 fn owner_keys(after: &After, object: &Object) -> Vec<Bytes> {
     let owners = object.owners().iter().filter_map(|owner| after.owner(object, owner));
     owners.map(|owner| owner.pair.key.clone()).collect()
@@ -86,7 +103,8 @@ pub fn sort(after: &After, mut writes: Vec<Write>) -> Vec<Write> {
             write.is_prerequisite =
                 write.action != Action::Change || stage(after, &write) < Stage::Claims;
 
-            let prerequisites = prerequisites(after, &write);
+            let mut prerequisites = prerequisites(after, &write);
+            prerequisites.extend(removed_dependents(after, &write));
             stack.push((key, Some(write)));
             stack.extend(prerequisites.into_iter().map(|key| (key, None)));
         }

@@ -1,13 +1,13 @@
 //! Ensures that no disk is deleted as a result of an undo: every volume that the undo restores, or
-//! whose claim it writes, gets the policy `Retain` first.
+//! whose claim is in a namespace that it writes to, gets the policy `Retain` first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metastore_proto::KeyValue;
 use serde_json::json;
 
 use super::after::After;
-use crate::kubernetes::{CLAIMS, Fate, Object, Registry, VOLUMES};
+use crate::kubernetes::{CLAIMS, Fate, NAMESPACES, Object, Registry, SNAPSHOT_CLAIMS, VOLUMES};
 use crate::model::{Action, Input, Write};
 use crate::reason::*;
 
@@ -52,47 +52,68 @@ pub fn differs_only_in_retain(registry: &Registry, old: &Object, live: &Object) 
     })
 }
 
-/// Returns the writes that protect the live volumes that `write` affects.
-pub fn protection(after: &After, write: &Write) -> Result<Vec<Write>, Reason> {
-    let registry = after.input.registry;
-    let versions = [after.get(write.key()), after.live.get(write.key())];
-    let mut claims: Vec<_> =
-        versions.into_iter().flatten().filter(|object| object.name.is_claim()).collect();
-    // A recreated StatefulSet adopts its claims, which are then deleted with it.
-    if let Some(set) = versions[0].filter(|_| write.action != Action::Change)
-        && deletes_claims(set, "whenDeleted")
-    {
-        claims.extend(claims_of(after, set).into_iter().map(|(claim, _)| claim));
+/// Returns the namespace in which a controller may react to `write` by deleting claims.
+fn affected_namespace<'w>(after: &After, write: &'w Write) -> Option<&'w str> {
+    let name = after.input.registry.parse_key(write.key()).filter(|name| !name.is_data())?;
+    name.namespace.or((name.resource == NAMESPACES).then_some(name.name))
+}
+
+/// Returns the claims of a namespace, both before and after the plan.
+fn claims_in<'b, 'a>(after: &'b After<'a>, namespace: &str) -> Vec<&'b Object<'a>> {
+    let prefix = format!("{namespace}/");
+    let list = |resource| [after.live.list(resource, &prefix), after.list(resource, &prefix)];
+    [CLAIMS, SNAPSHOT_CLAIMS].into_iter().flat_map(list).flatten().collect()
+}
+
+/// Fails if a volume that `write` affects may be one that cannot be given the policy `Retain`.
+pub fn check_protection(after: &After, write: &Write) -> Result<(), Reason> {
+    let namespace = affected_namespace(after, write).filter(|_| after.live.has_unreadable_volume);
+    if namespace.is_none_or(|name| claims_in(after, name).is_empty()) {
+        Ok(())
+    } else {
+        Err(ENCRYPTED)
     }
+}
 
-    let mut writes = Vec::new();
-    for claim in claims {
-        if after.live.has_unreadable_volume || !claim.can_be_checked() {
-            return Err(ENCRYPTED);
-        }
+/// Returns the edit that gives a live volume the policy `Retain`, if it needs one.
+fn retention(registry: &Registry, volume: &Object) -> Option<Write> {
+    let target = Some(volume.pair.clone());
+    let mut write = Write::new(registry, Action::Change, Some(volume.pair), target);
+    write.is_object = true;
+    retain(registry, &mut write).ok()?;
+    write.replaced_policy.is_some().then_some(write)
+}
 
+/// Returns the writes that protect the live volumes of all affected namespaces.
+pub fn implied_writes(after: &After) -> impl Iterator<Item = Write> + use<> {
+    let registry = after.input.registry;
+    let namespaces: BTreeSet<_> =
+        after.writes().filter_map(|write| affected_namespace(after, write)).collect();
+
+    let mut writes = BTreeMap::new();
+    for claim in namespaces.into_iter().flat_map(|namespace| claims_in(after, namespace)) {
         // Either side of a binding can be set first.
         let named = registry.bound_volume_key(claim).and_then(|key| after.live.get(&key));
-        for object in after.live.volumes_of(&claim.pair.key).into_iter().chain(named) {
-            let volume = registry.volume(object).ok_or(ENCRYPTED)?;
-            let is_bound =
-                volume.claim.as_ref().is_none_or(|(_, uid)| Some(&uid[..]) == claim.uid());
-            if is_bound && volume.deletes_data() && after.write(&object.pair.key).is_none() {
-                let target = Some(object.pair.clone());
-                let mut write = Write::new(registry, Action::Change, Some(object.pair), target);
-                retain(registry, &mut write)?;
-                writes.push(write);
+        for volume in after.live.volumes_of(&claim.pair.key).into_iter().chain(named) {
+            let bound = registry.volume(volume).and_then(|volume| volume.claim);
+            let is_bound = bound.zip(claim.uid()).is_none_or(|((_, bound), uid)| bound == uid);
+            if is_bound && after.write(&volume.pair.key).is_none() {
+                writes
+                    .extend(retention(registry, volume).map(|write| (write.key().clone(), write)));
             }
         }
     }
-    Ok(writes)
+    writes.into_values()
 }
 
-/// Returns the [`protection`] of all writes. The writes for which that fails are already dropped.
-pub fn implied_writes(after: &After) -> impl Iterator<Item = Write> + use<> {
-    let writes = after.writes().flat_map(|write| protection(after, write)).flatten();
-    let by_key: BTreeMap<_, _> = writes.map(|write| (write.key().clone(), write)).collect();
-    by_key.into_values()
+/// If `write` protects a live volume, returns an edit that does so beside running controllers.
+pub fn urgent_write(after: &After, write: &Write) -> Option<Write> {
+    let retention = retention(after.input.registry, after.live.get(write.key())?)?;
+    match write.action {
+        Action::Change => Some(write.clone()),
+        Action::Create => Some(retention),
+        Action::Replace | Action::Delete => None,
+    }
 }
 
 /// Whether `set` is a StatefulSet that deletes its claims in this case of its retention policy.

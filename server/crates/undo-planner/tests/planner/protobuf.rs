@@ -86,3 +86,20 @@ fn node_ports_are_reserved_before_their_service_is_written() {
     assert!(writes.len() == 2 && writes[0].is_prerequisite, "{writes:?}");
     assert_eq!(writes[0].target.as_ref().unwrap().value, bitmap(&[0b10, 0b100]));
 }
+
+#[test]
+fn a_cancelled_deletion_leaves_no_trace_in_a_namespace() {
+    let namespace = |marks: &[u8], finalizer: &str, phase: &str| {
+        let metadata = field(1, [&field(5, "uid"), marks].concat());
+        stored(
+            "v1",
+            "Namespace",
+            &[metadata, field(2, field(1, finalizer)), field(3, field(1, phase))],
+        )
+    };
+    let marks = [field(9, integer(1, 1)), integer(10, 0), field(14, "orphan")].concat();
+    let (old, live) =
+        (namespace(&[], "kubernetes", "Active"), namespace(&marks, "", "Terminating"));
+    let plan = World::default().raw(NAMESPACE, Some(old.clone()), Some(live)).plan("");
+    assert_eq!(plan.writes[0].target.as_ref().unwrap().value, old);
+}

@@ -140,6 +140,8 @@ fn volumes_are_retained_before_their_claims_are_written() {
     row(&unbound, "--overwrite", &[], &[(PVC, IRREVERSIBLE)]);
     let taken = World::shop().deleted(PVC, recreated(claim())).kept(PV, bound());
     row(&taken, "", &[], &[(PVC, VOLUME_TAKEN)]);
+    let reserved = json!({"spec": {"claimRef": {"namespace": "shop", "name": "other"}}});
+    row(&World::shop().deleted(PVC, claim()).kept(PV, reserved), "", &[], &[(PVC, VOLUME_TAKEN)]);
 }
 
 #[test]
@@ -224,10 +226,11 @@ fn the_garbage_collector_gets_nothing_to_delete() {
     row(&copy.deleted(PVC, dependent()), "", &[], &[(SET, REPLACED), (PVC, NO_OWNER)]);
 
     let newer = World::shop().added(SET, json!({})).added(pod, owned_by(SET, json!({})));
-    row(&newer, "--exact", &[("Delete", SET)], &[]);
-    row(&newer.clone().kept(PVC, owned_by(pod, claim())), "--exact", &[], &[(SET, HAS_DEPENDENTS)]);
+    row(&newer, "--exact", &[("Delete", SET)], &[(pod, TRANSIENT)]);
+    let skipped = [(SET, HAS_DEPENDENTS), (pod, TRANSIENT)];
+    row(&newer.clone().kept(PVC, owned_by(pod, claim())), "--exact", &[], &skipped);
     let adopted = newer.changed(PVC, claim(), dependent());
-    row(&adopted, "--exact", &[], &[(SET, HAS_DEPENDENTS)]);
+    row(&adopted, "--exact", &[], &skipped);
 
     let world = World::shop().added(WIDGET, json!({})).added(SECRET, encrypted("key", ""));
     row(&world, "--exact --without=secrets", &[], &[(WIDGET, MAY_HAVE_DEPENDENTS)]);
@@ -262,6 +265,7 @@ fn no_allocation_is_duplicated() {
         ("services/specs/shop", json!({"spec": {"healthCheckNodePort": 30001}})),
         ("minions", json!({"spec": {"podCIDR": "10.1.0.0/24"}})),
         ("persistentvolumes", json!({"spec": {"csi": {"driver": "a", "volumeHandle": "b"}}})),
+        ("persistentvolumes", json!({"spec": {"nfs": {"server": "a", "path": "/b"}}})),
         ("resourceclaims/shop", json!({"status": {"allocation": {"devices": device}}})),
     ] {
         let [old, new] = ["old", "new"].map(|name| format!("{resource}/{name}"));
@@ -370,4 +374,97 @@ fn encrypted_objects_that_must_be_checked_are_never_written() {
     world.past.get_mut(&key(SECRET)).unwrap().version = 2;
     let warned = world.plan(trust).warnings.into_values().next().unwrap();
     assert_eq!(warned[0].to_string(), "Secret shop/password (--at=1)");
+}
+
+#[test]
+fn every_volume_of_a_namespace_that_is_written_to_is_retained() {
+    let shop = World::shop().kept(PVC, claim()).kept(PV, volume("Delete", "Bound"));
+    let edit = |world: &World, path| world.clone().changed(path, json!({"a": 1}), json!({"a": 2}));
+    for path in ["horizontalpodautoscalers/shop/db", "jobs/shop/once", WIDGET] {
+        let shop = shop.clone().kept(CRD, json!({"spec": {"versions": [{"name": ""}]}}));
+        row(&edit(&shop, path), "--overwrite", &[("Change", PV), ("Change", path)], &[]);
+    }
+    for path in [SECRET, "deployments/other/front"] {
+        let shop = shop.clone().kept("namespaces/other", json!({}));
+        row(&edit(&shop, path), "--overwrite", &[("Change", path)], &[]);
+    }
+
+    let unreadable = shop.kept(PV, encrypted("key", ""));
+    row(&edit(&unreadable, SET), "--overwrite", &[], &[(SET, ENCRYPTED)]);
+}
+
+#[test]
+fn live_volumes_are_retained_before_the_controllers_stop() {
+    let bound = || volume("Delete", "Bound");
+    let leaving =
+        World::default().changed(NAMESPACE, json!({}), terminating(json!({}))).kept(PVC, claim());
+    for live in [bound(), terminating(bound())] {
+        let plan = leaving.clone().changed(PV, bound(), live.clone()).plan("");
+        let [write] = &plan.urgent_writes[..] else { panic!("{plan:?}") };
+        let mut expected = decode(write.current.as_ref().unwrap());
+        expected["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
+        assert_eq!(decode(write.target.as_ref().unwrap()), expected);
+        assert!(write.is_object && plan.policy_commands.contains_key(&key(PV)));
+    }
+    assert!(leaving.deleted(PV, bound()).plan("").urgent_writes.is_empty());
+}
+
+#[test]
+fn a_cancelled_deletion_keeps_newer_edits() {
+    let old = json!({"metadata": {"generation": 1}, "spec": 1, "status": 1});
+    let finalizers = ["live", "foregroundDeletion"];
+    let metadata =
+        json!({"generation": 4, "finalizers": finalizers, "deletionGracePeriodSeconds": 0});
+    let live = terminating(json!({"metadata": metadata, "spec": 2, "status": 2}));
+    for (path, flags, spec, status) in
+        [(SET, "", 2, 2), (SET, "--overwrite", 1, 2), (NAMESPACE, "", 1, 1)]
+    {
+        let plan = World::shop().changed(path, old.clone(), live.clone()).plan(flags);
+        let target = decode(plan.writes[0].target.as_ref().unwrap());
+        assert_eq!([&target["spec"], &target["status"]], [spec, status], "{path} {flags}");
+        assert_eq!(
+            target["metadata"],
+            json!({"uid": path, "generation": 5, "finalizers": ["live"]})
+        );
+    }
+
+    let mut live = terminating(crd("v2"));
+    live["status"]["conditions"] = json!([{"type": "Terminating", "status": "True"}]);
+    let plan = World::default().changed(CRD, crd("v1"), live).plan("");
+    assert_eq!(decode(plan.writes[0].target.as_ref().unwrap())["status"], crd("v2")["status"]);
+}
+
+#[test]
+fn only_with_lets_a_job_run_again() {
+    let (job, cron) = ("jobs/shop/once", "cronjobs/shop/daily");
+    let world = World::shop().deleted(job, json!({})).deleted(cron, json!({}));
+    row(&world, "--only=jobs,cronjobs", &[], &[(job, UNFINISHED_JOB), (cron, REPEATS_RUN)]);
+    row(&world, "--with=jobs,cronjobs", &[("Create", cron), ("Create", job)], &[]);
+    let suspended = World::shop().deleted(cron, json!({"spec": {"suspend": true}}));
+    row(&suspended, "", &[("Create", cron)], &[]);
+}
+
+#[test]
+fn a_requested_revert_is_written_or_reported() {
+    let world = World::shop().changed(SECRET, encrypted("key", "a"), encrypted("key", "b"));
+    row(&world, "-l app=a", &[], &[]);
+    row(&world, "--overwrite -l app=a", &[], &[(SECRET, NO_LABELS)]);
+    row(&world, "--overwrite", &[], &[(SECRET, OLD_OWNERS)]);
+    row(&world, "--overwrite --with-unchecked", &[("Change", SECRET)], &[]);
+    let newer = World::shop().added(SECRET, encrypted("key", ""));
+    row(&newer, "--exact -l app=a", &[], &[(SECRET, NO_LABELS)]);
+
+    let pod = "pods/shop/bare";
+    let world = World::shop().changed(pod, json!({"spec": 1}), json!({"spec": 2}));
+    row(&world, "--overwrite", &[], &[(pod, BARE_POD)]);
+}
+
+#[test]
+fn dependents_are_deleted_before_their_owners() {
+    let (owner, pod) = ("deployments/shop/front", "pods/shop/front");
+    let world = World::shop()
+        .added(owner, json!({}))
+        .added(pod, owned_by(owner, json!({})))
+        .added(SECRET, owned_by(pod, json!({})));
+    row(&world, "--exact", &[("Delete", SECRET), ("Delete", owner)], &[(pod, TRANSIENT)]);
 }
