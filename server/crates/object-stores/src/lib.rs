@@ -4,6 +4,7 @@ pub mod artifact;
 #[cfg(test)]
 mod artifact_tests;
 
+use std::str::FromStr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
@@ -12,7 +13,7 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::prefix::PrefixStore;
-use object_store::{ClientConfigKey, ObjectStore};
+use object_store::{Certificate, ClientConfigKey, ClientOptions, ObjectStore};
 
 /// By default, `object_store` limits a whole request to 30 s, which is too short for a large download. These settings
 /// raise that limit, and detect stalled connections with a read timeout instead.
@@ -53,6 +54,10 @@ pub struct Location<'a> {
     pub region: &'a str,
     /// The Azure storage account.
     pub account: &'a str,
+    /// The CAs of a private S3 endpoint, in PEM format. If empty, the file in `AWS_CA_BUNDLE` is used.
+    pub ca_bundle: &'a [u8],
+    /// Credentials by the name of their environment variable. They override the environment.
+    pub credentials: &'a [(&'a str, &'a str)],
 }
 
 impl<'a> Location<'a> {
@@ -76,6 +81,30 @@ impl<'a> Location<'a> {
         Ok(Self { service, bucket, prefix, ..Self::default() })
     }
 
+    /// The credentials that the provider with the configuration keys `K` knows.
+    fn credentials<K: FromStr>(&self) -> impl Iterator<Item = (K, &'a str)> {
+        let credentials = self.credentials.iter();
+        credentials
+            .filter_map(|(name, value)| Some((name.to_ascii_lowercase().parse().ok()?, *value)))
+    }
+
+    fn options_with_private_ca(&self) -> anyhow::Result<Option<ClientOptions>> {
+        let bundle = match (self.ca_bundle, std::env::var("AWS_CA_BUNDLE")) {
+            ([], Ok(path)) if !path.is_empty() => {
+                std::fs::read(&path).with_context(|| format!("cannot read the CA bundle {path}"))?
+            }
+            ([], _) => return Ok(None),
+            (bundle, _) => bundle.to_vec(),
+        };
+
+        let certificates = Certificate::from_pem_bundle(&bundle).context("invalid CA bundle")?;
+        if certificates.is_empty() {
+            bail!("the CA bundle has no certificate in PEM format");
+        }
+        let options = ClientOptions::new();
+        Ok(Some(certificates.into_iter().fold(options, ClientOptions::with_root_certificate)))
+    }
+
     /// Creates the object store client without sending a request.
     ///
     /// # Errors
@@ -95,6 +124,21 @@ impl<'a> Location<'a> {
                 let settings =
                     [(Bucket, self.bucket), (Region, self.region), (Endpoint, self.endpoint)];
                 let mut builder = AmazonS3Builder::from_env();
+                if let Some(options) = self.options_with_private_ca()? {
+                    builder = builder.with_client_options(options);
+                    // That has replaced the client's settings from the environment.
+                    for (name, value) in std::env::vars_os() {
+                        let key = name.to_str().filter(|name| name.starts_with("AWS_"));
+                        if let (Some(Ok(key @ Client(_))), Some(value)) =
+                            (key.map(|key| key.to_ascii_lowercase().parse()), value.to_str())
+                        {
+                            builder = builder.with_config(key, value);
+                        }
+                    }
+                }
+                for (key, value) in self.credentials() {
+                    builder = builder.with_config(key, value);
+                }
                 let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
                 for (key, value) in
                     settings.into_iter().filter(|(_, value)| !value.is_empty()).chain(timeouts)
@@ -106,6 +150,9 @@ impl<'a> Location<'a> {
             }
             Service::Gcs => {
                 let mut builder = GoogleCloudStorageBuilder::from_env();
+                for (key, value) in self.credentials() {
+                    builder = builder.with_config(key, value);
+                }
                 for (key, value) in TIMEOUTS {
                     builder = builder.with_config(GoogleConfigKey::Client(key), value);
                 }
@@ -115,6 +162,9 @@ impl<'a> Location<'a> {
                 use AzureConfigKey::{AccountName, Client, Endpoint};
                 let settings = [(AccountName, self.account), (Endpoint, self.endpoint)];
                 let mut builder = MicrosoftAzureBuilder::from_env();
+                for (key, value) in self.credentials() {
+                    builder = builder.with_config(key, value);
+                }
                 let timeouts = TIMEOUTS.map(|(key, value)| (Client(key), value));
                 for (key, value) in
                     settings.into_iter().filter(|(_, value)| !value.is_empty()).chain(timeouts)
