@@ -53,173 +53,29 @@ spec:
                   name:
                     description: Name of the object.
                     maxLength: 253
-                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - name
                 type: object
-              store:
-                description: Where the backup is stored. Immutable.
+              storeRef:
+                description: The MetaStoreBackupStore, in the same namespace. Immutable.
                 properties:
-                  azure:
-                    description: Azure Blob Storage.
-                    nullable: true
-                    properties:
-                      account:
-                        description: The storage account.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                      container:
-                        description: The container.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      endpoint:
-                        default: ""
-                        description: Endpoint URL. Defaults to Azure's.
-                        maxLength: 512
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Key prefix in the container. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - account
-                    - container
-                    type: object
-                  compression:
-                    default: Zstd
-                    description: How artifacts are compressed.
-                    enum:
-                    - Zstd
-                    - "Off"
+                  name:
+                    description: Name of the object.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
-                  encryptionKeyRef:
-                    description: |-
-                      Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                      restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                    nullable: true
-                    properties:
-                      name:
-                        description: Name of the object.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                    required:
-                    - name
-                    type: object
-                  gcs:
-                    description: Google Cloud Storage.
-                    nullable: true
-                    properties:
-                      bucket:
-                        description: The bucket.
-                        maxLength: 255
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      prefix:
-                        default: ""
-                        description: Key prefix in the bucket. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - bucket
-                    type: object
-                  pvc:
-                    description: A PersistentVolumeClaim.
-                    nullable: true
-                    properties:
-                      claimName:
-                        description: Name of the PVC, in the same namespace.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Directory in the volume. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - claimName
-                    type: object
-                  s3:
-                    description: Amazon S3 and compatible stores.
-                    nullable: true
-                    properties:
-                      bucket:
-                        description: The bucket.
-                        maxLength: 255
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: >-
-                          Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                          Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      endpoint:
-                        default: ""
-                        description: Endpoint URL. Defaults to Amazon S3.
-                        maxLength: 512
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Key prefix in the bucket. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                      region:
-                        default: ""
-                        description: Region. Defaults to `us-east-1`.
-                        maxLength: 64
-                        type: string
-                    required:
-                    - bucket
-                    type: object
+                required:
+                - name
                 type: object
-                x-kubernetes-validations:
-                - message: exactly one of s3, gcs, azure and pvc must be set
-                  rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
               verify:
                 default: true
                 description: Whether the backup is test-restored and compared with the live data. Immutable.
                 type: boolean
             required:
             - clusterRef
-            - store
+            - storeRef
             type: object
             x-kubernetes-validations:
             - message: a backup is an immutable record
@@ -300,12 +156,13 @@ spec:
                 nullable: true
                 type: string
               finishedAt:
-                description: When the backup completed.
+                description: When the upload completed or failed.
                 format: date-time
                 nullable: true
                 type: string
               hashKv:
                 description: HashKV at that revision, as the server computed it.
+                maximum: 4294967295.0
                 minimum: 0.0
                 nullable: true
                 type: integer
@@ -386,87 +243,13 @@ spec:
                         type: array
                       limits:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                           x-kubernetes-int-or-string: true
                         description: "Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
                         type: object
                       requests:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                           x-kubernetes-int-or-string: true
                         description: "Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
                         type: object
@@ -478,12 +261,13 @@ spec:
                       size:
                         description: "Volume size. Verification needs room for the snapshot and the restored data: twice the largest database."
                         maxLength: 32
-                        pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                         type: string
                       storageClassName:
                         description: Storage class. If unset, the Kubernetes default is used.
                         maxLength: 253
                         nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                         type: string
                     required:
                     - size
@@ -545,8 +329,14 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              schedule:
+                description: >-
+                  The schedule that the backup's manifest names. Only its retention may delete
+                  the artifact.
+                nullable: true
+                type: string
               serverVersion:
-                description: Server version.
+                description: MetaStore version of the member. Absent if its image is pinned by digest.
                 nullable: true
                 type: string
               sha256:
@@ -563,6 +353,11 @@ spec:
                 format: date-time
                 nullable: true
                 type: string
+              unconfirmed:
+                description: >-
+                  The object was recreated, as by Velero, and its artifact has not been found in
+                  the store since.
+                type: boolean
             type: object
         required:
         - spec

@@ -104,7 +104,7 @@ Delete the leader's Pod. Another member takes over:
 Take a backup:
 
   kubectl apply -f $(printf %q "$PWD/examples/kubernetes/backup-volume.yaml")
-  kubectl metastore backup example --claim backups --wait
+  kubectl metastore backup example --store backups --wait
 
 Remove the cluster and its data with 'make clean-kubernetes'.
 TEXT

@@ -11,8 +11,10 @@ spec:
   replicas: 3
   storage:
     size: 10Gi
-# Backup schedules by name; each value is the spec of a MetaStoreBackupSchedule without clusterRef:
-# {nightly: {schedule: "0 3 * * *", store: {s3: {bucket: my-backups}}}}
+# The spec of a MetaStoreBackupStore, which gets the name of the cluster: {s3: {bucket: my-backups}}
+backupStore: {}
+# Backup schedules by name: {nightly: {schedule: "0 3 * * *"}}. Each value is the spec of a
+# MetaStoreBackupSchedule without clusterRef. Its storeRef defaults to `backupStore`.
 backups: {}
 test:
   # Image with metastorectl for `helm test`, which reads through the Service. Defaults to the server image.

@@ -1,4 +1,4 @@
-# A volume for `kubectl metastore backup CLUSTER --claim backups`.
+# A backup store on a volume, for `kubectl metastore backup CLUSTER --store backups`.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -9,3 +9,12 @@ spec:
   resources:
     requests:
       storage: 1Gi
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata:
+  name: backups
+  namespace: default
+spec:
+  pvc:
+    claimName: backups

@@ -21,6 +21,15 @@ spec:
       storage: 1Gi
 ---
 apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata:
+  name: backups
+  namespace: default
+spec:
+  pvc:
+    claimName: backups
+---
+apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
 metadata:
   name: nightly
@@ -30,9 +39,8 @@ spec:
     name: source
   schedule: "0 3 * * *"
   timeZone: Europe/Berlin
-  store:
-    pvc:
-      claimName: backups
+  storeRef:
+    name: backups
   retention:
     keepLast: 3
     daily: 7

@@ -1,5 +1,12 @@
 # One manifest for the first installation and for disaster recovery: see docs/gitops.md.
 apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata:
+  name: bucket
+spec:
+  s3: {bucket: backups, prefix: prod, credentialsSecretRef: {name: s3}}
+---
+apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:
   name: store
@@ -7,8 +14,8 @@ spec:
   bootstrap:
     restore:
       latestOrEmpty:
-        store:
-          s3: {bucket: backups, prefix: prod, credentialsSecretRef: {name: s3}}
+        storeRef:
+          name: bucket
 ---
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
@@ -18,5 +25,5 @@ spec:
   clusterRef:
     name: store
   schedule: "0 * * * *"
-  store:
-    s3: {bucket: backups, prefix: prod, credentialsSecretRef: {name: s3}}
+  storeRef:
+    name: bucket

@@ -1,4 +1,15 @@
-# A new cluster restored from a backup.
+# A backup of the cluster in backup.yaml, and a new cluster that is restored from it.
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackup
+metadata:
+  name: first
+  namespace: default
+spec:
+  clusterRef:
+    name: source
+  storeRef:
+    name: backups
+---
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:

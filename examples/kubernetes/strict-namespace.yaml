@@ -8,13 +8,6 @@ spec:
     requests.cpu: "4"
     limits.memory: 12Gi
 ---
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: shop
-  annotations:
-    eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/shop-backups
----
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata:
@@ -23,19 +16,30 @@ spec:
   replicas: 3
   storage:
     size: 10Gi
-  # Per member. Also applies to backup, verification and restore Pods, unless `jobs` overrides it.
-  resources:
-    requests:
-      cpu: 500m
-    limits:
-      memory: 2Gi
   pods:
-    serviceAccountName: shop
+    # Per member. Also applies to backup, verification and restore Pods, unless `jobs` overrides it.
+    resources:
+      requests:
+        cpu: 500m
+      limits:
+        memory: 2Gi
+    serviceAccount:
+      annotations:
+        eks.amazonaws.com/role-arn: arn:aws:iam::111122223333:role/shop-backups
     labels:
       cost-center: "42"
-  jobs:
-    scratch:
-      size: 20Gi
+    jobs:
+      scratch:
+        size: 20Gi
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata:
+  name: bucket
+spec:
+  s3:
+    bucket: shop-backups
+    region: eu-central-1
 ---
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
@@ -45,7 +49,5 @@ spec:
   clusterRef:
     name: shop
   schedule: "0 3 * * *"
-  store:
-    s3:
-      bucket: shop-backups
-      region: eu-central-1
+  storeRef:
+    name: bucket

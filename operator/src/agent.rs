@@ -1,7 +1,4 @@
 //! The agent, which runs in Jobs and init containers to back up, verify and restore data.
-//!
-//! A backup consists of an artifact (the server's snapshot, compressed and encrypted as configured for the store) and
-//! a manifest. The manifest is written last, so an artifact without one is incomplete.
 
 mod history;
 
@@ -12,22 +9,26 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
-use metastore_object_stores::{Location, Service, artifact};
+use metastore_object_stores::artifact;
 use metastore_operator_api::{BackupStore, names};
-use metastore_operator_core::{BackupReport, VerifyReport};
+use metastore_operator_core::retention::{PruneRequest, plan_prune};
+use metastore_operator_core::{
+    BackupOrigin, BackupReport, Manifest, PruneReport, RestoreReport, VerifyReport,
+};
 use metastore_operator_resources::BACKUP_VOLUME_DIR;
+use object_store::ObjectStore;
 use object_store::path::Path as StorePath;
-use object_store::{ObjectStore, ObjectStoreExt};
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 
+use crate::backup_store;
+use crate::kubernetes::format_error_chain;
 use crate::member_client::{CallError, MemberClient, TlsFiles};
 use crate::settings::AgentCommand;
 
 /// The file from which Kubernetes reads a container's termination message.
 const TERMINATION_LOG: &str = "/dev/termination-log";
-/// Appended to an artifact's name to form the name of its manifest.
-const MANIFEST_SUFFIX: &str = ".manifest.json";
+
 /// Kubernetes truncates termination messages to 4096 bytes.
 const MAX_MESSAGE_BYTES: usize = 4000;
 /// Idle timeout of the snapshot stream. A healthy member sends data continuously.
@@ -59,6 +60,9 @@ struct AgentSettings {
     latest_or_empty: bool,
     /// The directory of this cluster's own backups, which take precedence over those in `artifact`.
     own_backups: Option<String>,
+    /// Goes into the manifest of a new backup.
+    origin: BackupOrigin,
+    prune: PruneRequest,
 }
 
 impl AgentSettings {
@@ -97,7 +101,7 @@ pub async fn run(command: AgentCommand) -> anyhow::Result<()> {
     let outcome = run_command(command).await;
     let message = match &outcome {
         Ok(message) => message.clone(),
-        Err(error) => format!("{error:#}"),
+        Err(error) => format_error_chain(error),
     };
     let message =
         &*String::from_utf8_lossy(&message.as_bytes()[..message.len().min(MAX_MESSAGE_BYTES)]);
@@ -120,7 +124,14 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
         AgentCommand::Backup => Ok(serde_json::to_string(&backup(&settings).await?)?),
         AgentCommand::Verify => Ok(serde_json::to_string(&verify(&settings).await?)?),
         AgentCommand::Delete => delete(&settings).await,
-        AgentCommand::Restore => restore(&settings).await,
+        AgentCommand::TestRestore => Ok(serde_json::to_string(&test_restore(&settings).await?)?),
+        AgentCommand::Check => Ok(check(&settings).await?.to_string()),
+        AgentCommand::Pin => {
+            update_manifest(&settings, |manifest| manifest.origin.schedule = None).await?;
+            Ok(format!("no retention applies to {}", settings.artifact))
+        }
+        AgentCommand::Prune => Ok(serde_json::to_string(&prune(&settings).await?)?),
+        AgentCommand::Restore => Ok(serde_json::to_string(&restore(&settings).await?)?),
         AgentCommand::VerifyHistory => {
             Ok(serde_json::to_string(&history::verify(&settings).await?)?)
         }
@@ -131,26 +142,7 @@ async fn run_command(command: AgentCommand) -> anyhow::Result<String> {
 fn open_store(store: &BackupStore) -> anyhow::Result<Arc<dyn ObjectStore>> {
     let dir =
         std::env::var("METASTORE_BACKUP_DIRECTORY").unwrap_or_else(|_| BACKUP_VOLUME_DIR.into());
-    let base =
-        |service, bucket, prefix| Location { service, bucket, prefix, ..Location::default() };
-    let location = if let Some(s3) = &store.s3 {
-        let location = base(Service::S3, &s3.bucket, &s3.prefix);
-        Location { region: &s3.region, endpoint: &s3.endpoint, ..location }
-    } else if let Some(gcs) = &store.gcs {
-        base(Service::Gcs, &gcs.bucket, &gcs.prefix)
-    } else if let Some(azure) = &store.azure {
-        let location = base(Service::Azure, &azure.container, &azure.prefix);
-        Location { account: &azure.account, endpoint: &azure.endpoint, ..location }
-    } else if let Some(pvc) = &store.pvc {
-        base(Service::Directory, &dir, &pvc.prefix)
-    } else {
-        bail!("the store must be one of s3, gcs, azure or pvc");
-    };
-    location.open()
-}
-
-fn manifest_path(artifact: &str) -> StorePath {
-    StorePath::from(format!("{artifact}{MANIFEST_SUFFIX}"))
+    backup_store::location(store, &dir)?.open()
 }
 
 async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
@@ -185,12 +177,9 @@ async fn backup(settings: &AgentSettings) -> anyhow::Result<BackupReport> {
         compact_revision: hash.map(|hash| hash.compact_revision),
         created_at,
     };
-    let manifest = serde_json::to_vec_pretty(&report)?;
-    store
-        .put(&manifest_path(&settings.artifact), manifest.into())
-        .await
-        .context("failed to upload the manifest")?;
-    Ok(report)
+    let manifest = Manifest { report, origin: settings.origin.clone(), is_verified: false };
+    backup_store::write_manifest(&*store, &settings.artifact, &manifest).await?;
+    Ok(manifest.report)
 }
 
 async fn connect(settings: &AgentSettings) -> anyhow::Result<MemberClient> {
@@ -266,30 +255,73 @@ async fn with_idle_timeout<T>(
 }
 
 /// Exports a snapshot from the archive, or downloads an artifact and checks it against its manifest.
-async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<BackupReport> {
+async fn download(settings: &AgentSettings, target: &Path) -> anyhow::Result<Manifest> {
     if !settings.history_flags.is_empty() {
-        return history::export(settings, &[], target).await;
+        let report = history::export(settings, &[], target).await?;
+        return Ok(Manifest { report, ..Manifest::default() });
     }
+
     let store = open_store(&settings.store)?;
-    let manifest = match store.get(&manifest_path(&settings.artifact)).await {
-        Err(error @ object_store::Error::NotFound { .. }) => {
-            bail!("{} has no manifest, so the backup is incomplete: {error}", settings.artifact)
-        }
-        other => {
-            other.with_context(|| format!("cannot read the manifest of {}", settings.artifact))?
-        }
+    let Some(manifest) = backup_store::read_manifest(&*store, &settings.artifact).await? else {
+        bail!(
+            "{} has no manifest or does not exist, so the backup is incomplete",
+            settings.artifact
+        );
     };
-    let report: BackupReport = serde_json::from_slice(&manifest.bytes().await?)?;
-    let (name, sha256) = (settings.artifact.clone(), Some(report.sha256.clone()));
+
+    let (name, sha256) = (settings.artifact.clone(), Some(manifest.report.sha256.clone()));
     let file = std::fs::File::create(target)?;
     artifact::download(&store, name, settings.encryption_key()?, sha256, file).await?;
-    Ok(report)
+    Ok(manifest)
+}
+
+async fn test_restore(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
+    let file = settings.scratch_directory.join("snapshot.db");
+    let manifest = download(settings, &file).await?;
+    restore_and_compare(settings, &file, &manifest.report).await
 }
 
 async fn verify(settings: &AgentSettings) -> anyhow::Result<VerifyReport> {
-    let file = settings.scratch_directory.join("snapshot.db");
-    let report = download(settings, &file).await?;
-    restore_and_compare(settings, &file, &report).await
+    let report = test_restore(settings).await?;
+
+    // The credentials may not allow overwriting. Then only the object shows the verification.
+    if report.is_compared
+        && let Err(error) = update_manifest(settings, |manifest| manifest.is_verified = true).await
+    {
+        tracing::warn!(error = format_error_chain(&error), "cannot record the verification");
+    }
+    Ok(report)
+}
+
+async fn update_manifest(
+    settings: &AgentSettings,
+    change: impl FnOnce(&mut Manifest),
+) -> anyhow::Result<()> {
+    let store = open_store(&settings.store)?;
+    let manifest = backup_store::read_manifest(&*store, &settings.artifact).await?;
+    let mut manifest = manifest.with_context(|| format!("{} does not exist", settings.artifact))?;
+
+    change(&mut manifest);
+    backup_store::write_manifest(&*store, &settings.artifact, &manifest).await
+}
+
+async fn check(settings: &AgentSettings) -> anyhow::Result<bool> {
+    let store = open_store(&settings.store)?;
+    Ok(backup_store::read_manifest(&*store, &settings.artifact).await?.is_some())
+}
+
+/// Deletes the expired backups of the cluster's predecessors. `artifact` names the cluster's directory.
+async fn prune(settings: &AgentSettings) -> anyhow::Result<PruneReport> {
+    let store = open_store(&settings.store)?;
+    let stored = backup_store::list_backups(&*store, &settings.artifact).await?;
+    let stored: Vec<_> = stored.into_iter().collect::<anyhow::Result<_>>()?;
+
+    let (expired, report) = plan_prune(&stored, &settings.prune, Timestamp::now());
+    for artifact in expired {
+        tracing::info!(artifact, "deleting an expired backup");
+        backup_store::delete(&*store, &artifact).await?;
+    }
+    Ok(report)
 }
 
 async fn restore_and_compare(
@@ -309,7 +341,11 @@ async fn restore_and_compare(
     let data = if etcd_db_file.is_file() { &etcd_db_file } else { &target };
     let revision = report.revision.to_string();
     let (is_compared, message) = match report.hash_kv {
-        None => (false, "restored; there was no hash of the live data to compare with".to_owned()),
+        None => (
+            false,
+            "a test restore worked, but there was no hash of the live data to compare with"
+                .to_owned(),
+        ),
         Some(expected) => {
             // Hash the restored data, not the snapshot file.
             let output = run_metastoreutl(&[
@@ -339,33 +375,28 @@ pub fn compare_hashes(
 ) -> anyhow::Result<(bool, String)> {
     let revision = report.revision;
     if report.compact_revision != Some(actual.compact_revision) {
-        let message = "restored; the live data was compacted before it could be compared";
+        let message =
+            "a test restore worked, but the live data was compacted before it could be compared";
         return Ok((false, message.to_owned()));
     }
     if actual.hash != expected {
         bail!("the data differs: HashKV at {revision} is {}, expected {expected}", actual.hash);
     }
-    Ok((true, format!("restored; HashKV at revision {revision} matches the live data")))
+    Ok((true, format!("a test restore matches the live data at revision {revision}")))
 }
 
 async fn delete(settings: &AgentSettings) -> anyhow::Result<String> {
-    let store = open_store(&settings.store)?;
-    // Delete the manifest first, so that a crash leaves nothing that looks like a complete backup.
-    for path in [manifest_path(&settings.artifact), StorePath::from(settings.artifact.as_str())] {
-        match store.delete(&path).await {
-            Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-            Err(error) => return Err(error.into()),
-        }
-    }
+    backup_store::delete(&*open_store(&settings.store)?, &settings.artifact).await?;
     Ok(format!("deleted {}", settings.artifact))
 }
 
 /// Restores a backup into the first member's data directory. Does nothing if the directory is not empty.
-async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
+async fn restore(settings: &AgentSettings) -> anyhow::Result<RestoreReport> {
+    let nothing_restored = |message| Ok(RestoreReport { message, predecessors: Vec::new() });
     let target = &settings.data_directory;
     let is_empty = std::fs::read_dir(target).map_or(true, |mut entries| entries.next().is_none());
     if !is_empty {
-        return Ok("the volume already has data, so nothing is restored".into());
+        return nothing_restored("the volume already has data, so nothing is restored".into());
     }
     let config = std::fs::read_to_string(&settings.config_file)?;
     let config_value = |key: &str| -> anyhow::Result<String> {
@@ -388,14 +419,18 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
         let own_directory = settings.own_backups.as_ref().unwrap_or(&settings.artifact);
         let latest = bootstrap_artifact(&*store, own_directory, &settings.artifact).await;
         let Some(artifact) = latest.context("failed to choose a backup")? else {
-            return Ok(format!("{} has no backup: the cluster starts empty", settings.artifact));
+            return nothing_restored(format!(
+                "{} has no backup: the cluster starts empty",
+                settings.artifact
+            ));
         };
         source.artifact = artifact;
     }
-    let report = download(&source, &file).await?;
-    // Verify an automatically selected backup, because its manifest does not say whether it passed verification.
+    let manifest = download(&source, &file).await?;
+    let report = &manifest.report;
+    // Verify an automatically selected backup, because it may not have passed its verification.
     if settings.latest_or_empty {
-        let result = restore_and_compare(settings, &file, &report).await;
+        let result = restore_and_compare(settings, &file, report).await;
         result.with_context(|| format!("the latest backup, {}, is unusable", source.artifact))?;
     }
     let initial_cluster = format!("{}={}", settings.name, settings.peer_url);
@@ -428,7 +463,10 @@ async fn restore(settings: &AgentSettings) -> anyhow::Result<String> {
     outcome.context("failed to restore the artifact")?;
     let _ = std::fs::remove_dir(target);
     std::fs::rename(&partial_dir, target)?;
-    Ok(format!("restored revision {} of {}", report.revision, report.artifact))
+    Ok(RestoreReport {
+        message: format!("restored revision {} of {}", report.revision, report.artifact),
+        predecessors: manifest.predecessors_after_restore(Timestamp::now()),
+    })
 }
 
 /// Chooses the backup for `latestOrEmpty`. Backups in `own_directory` take precedence, because they include the writes
@@ -457,28 +495,14 @@ pub async fn bootstrap_artifact(
     Ok(None)
 }
 
-/// Finds the newest complete backup under `<namespace>/<cluster>`, which has one directory per cluster ID.
-///
-/// # Errors
-/// Fails if the backup store or a manifest is unreadable. Callers must not treat this as an empty store.
+/// Finds the newest complete backup in a cluster's directory. Fails if any manifest is unreadable.
 async fn latest_artifact(
     store: &dyn ObjectStore,
     directory: &str,
 ) -> anyhow::Result<Option<String>> {
-    let mut backups = Vec::new();
-    let directories = store.list_with_delimiter(Some(&directory.into())).await?.common_prefixes;
-    for directory in directories.iter().filter(|path| path.filename() != Some(names::HISTORY)) {
-        for object in store.list_with_delimiter(Some(directory)).await?.objects {
-            let Some(artifact) = object.location.as_ref().strip_suffix(MANIFEST_SUFFIX) else {
-                continue;
-            };
-            let manifest = store.get(&object.location).await?.bytes().await?;
-            let report: BackupReport = serde_json::from_slice(&manifest)
-                .with_context(|| format!("{} is not a manifest", object.location))?;
-            let modified = Timestamp::from_millisecond(object.last_modified.timestamp_millis())?;
-            backups.push((report.created_at.unwrap_or(modified), artifact.to_owned()));
-        }
-    }
+    let backups = backup_store::list_backups(store, directory).await?.into_iter();
+    let backups = backups.map(|backup| backup.map(|backup| (backup.taken_at, backup.artifact)));
+    let backups: Vec<_> = backups.collect::<anyhow::Result<_>>()?;
     Ok(backups.into_iter().max().map(|(_, artifact)| artifact))
 }
 

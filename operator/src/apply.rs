@@ -221,6 +221,15 @@ impl Applier<'_> {
             )?;
             merge_metadata(&self.api::<StatefulSet>(), name, metadata).await?;
         }
+        for (name, patch) in &self.observed.claim_patches {
+            let result = merge(&self.api::<PersistentVolumeClaim>(), name, patch).await;
+            if let Err(error) = ignore_not_found(result) {
+                first_error.get_or_insert(
+                    anyhow::Error::from(error).context(format!("PersistentVolumeClaim/{name}")),
+                );
+            }
+        }
+
         for object in desired_objects(self.context, self.cluster, observed) {
             let display_name = display_name(&object);
             if !observed.stale_objects.contains(&display_name) {

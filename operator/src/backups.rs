@@ -1,80 +1,54 @@
-//! Controllers for backups, backup schedules and task cleanup.
+//! Controllers for backups and task cleanup.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::api::{Api, DeleteParams, ListParams};
+use kube::api::{Api, DeleteParams};
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
 use kube::{Client, ResourceExt};
-use metastore_operator_api::conditions::{self, reasons};
+use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{
-    BackupSpec, ClusterSpec, MemberRole, MemberState, MetaStoreBackup, MetaStoreBackupSchedule,
-    MetaStoreCluster, MetaStoreTask, RestoreSource, names,
+    BackupStore, ClusterSpec, MemberRole, MemberState, MetaStoreBackup, MetaStoreCluster,
+    MetaStoreTask, RestoreSource, names,
 };
-use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
-    BackupAction, BackupObservation, BackupSource, JobPurpose, JobState, ScheduleObservation,
-    ScheduledBackup, awaited_job, decide_backup, decide_schedule, pending_task_status,
-    recreated_backup_status, serialize_backup_outcome, status_after_rejected_job,
+    BackupAction, BackupObservation, BackupOrigin, BackupSource, BackupUnavailable, JobPurpose,
+    JobState, PersistedState, awaited_job, decide_backup, pending_task_status,
+    recreated_backup_status, restore_settings, serialize_backup_outcome, status_after_rejected_job,
 };
-use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map};
+use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, string_map, to_json};
 
-use crate::context::{Context, ReconcileError, error_policy};
+use crate::context::Context;
 use crate::job_state::{delete_lingering_job, job_state};
 use crate::kubernetes::{
     apply, child_watch_config, error_text, ignore_not_found, merge_annotations, scoped_api, uid_of,
     write_status, write_status_if_unchanged,
 };
-use crate::persisted_state;
 use crate::reconcile::observe_cluster;
+use crate::{controller, persisted_state};
 
 /// Fallback poll interval for a running Job, in case we miss its completion event.
 const JOB_POLL_INTERVAL: Duration = Duration::from_secs(15);
-/// Requeue interval while the cluster is missing or unhealthy, or this operator replica is on standby.
-const WAIT_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) fn backups_controller(
     context: &Arc<Context>,
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let backups: Api<MetaStoreBackup> = scoped_api(client, namespace);
-    Controller::new(backups, watcher::Config::default())
+    let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default())
         .watches(scoped_api::<Job>(client, namespace), child_watch_config(), |job| {
             let owner = job.owner_references().first()?.name.clone();
             Some(ObjectRef::new(&owner).within(&job.namespace()?))
-        })
-        .shutdown_on_signal()
-        .run(reconcile_backup, error_policy, context.clone())
-        .for_each(|_| async {})
-        .boxed()
-}
-
-pub(crate) fn schedules_controller(
-    context: &Arc<Context>,
-    client: &Client,
-    namespace: Option<&str>,
-) -> BoxFuture<'static, ()> {
-    let schedules: Api<MetaStoreBackupSchedule> = scoped_api(client, namespace);
-    Controller::new(schedules, watcher::Config::default())
-        .watches(
-            scoped_api::<MetaStoreBackup>(client, namespace),
-            watcher::Config::default(),
-            |backup| {
-                let name = backup.labels().get(names::SCHEDULE_LABEL)?.clone();
-                Some(ObjectRef::new(&name).within(&backup.namespace()?))
-            },
-        )
-        .shutdown_on_signal()
-        .run(reconcile_schedule, error_policy, context.clone())
-        .for_each(|_| async {})
-        .boxed()
+        });
+    controller::run(controller, context, namespace, |backup, context| {
+        controller::contain(reconcile_backup_once(backup, context))
+    })
 }
 
 /// A controller that reports why tasks are pending, and deletes finished ones once their TTL expires.
@@ -83,22 +57,10 @@ pub(crate) fn tasks_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let api: Api<MetaStoreTask> = scoped_api(client, namespace);
-    Controller::new(api, watcher::Config::default())
-        .shutdown_on_signal()
-        .run(reconcile_task, error_policy, context.clone())
-        .for_each(|_| async {})
-        .boxed()
-}
-
-async fn reconcile_task(
-    task: Arc<MetaStoreTask>,
-    context: Arc<Context>,
-) -> Result<Requeue, ReconcileError> {
-    if !context.leadership.is_held() {
-        return Ok(Requeue::requeue(WAIT_INTERVAL));
-    }
-    Ok(reconcile_task_once(&task, &context).await?)
+    let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default());
+    controller::run(controller, context, namespace, |task, context| {
+        controller::contain(reconcile_task_once(task, context))
+    })
 }
 
 /// Updates the status of a task that is pending, or that duplicates a task that has already run.
@@ -142,16 +104,6 @@ pub async fn reconcile_task_once(
     Ok(Requeue::await_change())
 }
 
-async fn reconcile_backup(
-    backup: Arc<MetaStoreBackup>,
-    context: Arc<Context>,
-) -> Result<Requeue, ReconcileError> {
-    if !context.leadership.is_held() {
-        return Ok(Requeue::requeue(WAIT_INTERVAL));
-    }
-    Ok(reconcile_backup_once(&backup, &context).await?)
-}
-
 /// Observes a backup and takes the next step.
 ///
 /// # Errors
@@ -178,11 +130,19 @@ pub async fn reconcile_backup_once(
     let status = stored_status.or_else(status_from_annotation).unwrap_or_default();
     let is_expired = backup.annotations().get(names::EXPIRED_ANNOTATION);
     let is_expired = is_expired.is_some_and(|value| value == "true");
-    let awaited_purpose = awaited_job(&status, is_expired);
-    let cluster = match awaited_purpose {
-        Some(_) => clusters.get_opt(&backup.spec.cluster_ref.name).await?,
-        None => None,
+    let schedule = backup.labels().get(names::SCHEDULE_LABEL).cloned();
+
+    let awaited_purpose = awaited_job(&status, is_expired, schedule.is_some());
+    let (cluster, store) = match awaited_purpose {
+        Some(_) => (
+            clusters.get_opt(&backup.spec.cluster_ref.name).await?,
+            context.backup_store(&namespace, &backup.spec.store_ref.name).await?,
+        ),
+        None => (None, None),
     };
+    let store = store.ok_or_else(|| {
+        BackupUnavailable::StoreNotFound(backup.spec.store_ref.name.clone()).to_string()
+    });
     let uid = uid_of(backup);
     let job = match awaited_purpose {
         Some(purpose) => {
@@ -191,25 +151,28 @@ pub async fn reconcile_backup_once(
         }
         None => JobState::Missing,
     };
-    let spec = match (&cluster, &job) {
+    let (spec, persisted) = match (&cluster, &job) {
         // Use the spec that the operator actually applies, since the latest spec may have been rejected or rolled back.
         (Some(object), JobState::Missing) => {
-            Some(observe_cluster(context, object, Timestamp::now()).await?.0.spec)
+            let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
+            (Some(effective.spec), observed.observation.persisted)
         }
-        (cluster, _) => cluster.as_ref().map(|object| object.spec.clone()),
+        (cluster, _) => (cluster.as_ref().map(|object| object.spec.clone()), None),
     };
+    let cluster = cluster.as_ref().zip(spec.as_ref());
+
+    let source = store.as_ref().map_err(|message| (reasons::STORE_NOT_FOUND, message.clone()));
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
-        source: select_source_member(
-            &backup.spec.cluster_ref.name,
-            cluster.as_ref().zip(spec.as_ref()),
-        ),
+        schedule,
+        artifact_suffix: store.as_ref().map_or("", BackupStore::artifact_suffix),
+        source: source.and_then(|_| select_source_member(&backup.spec.cluster_ref.name, cluster)),
         job,
         status,
         name,
         namespace,
-        uid: uid.clone(),
+        uid,
     };
     let mut decision = decide_backup(&backup.spec, &observed, Timestamp::now());
     let requeue_after = match &decision.action {
@@ -221,49 +184,24 @@ pub async fn reconcile_backup_once(
             None
         }
         BackupAction::StartJob { purpose, artifact, member } => {
-            let cluster_uid = cluster.as_ref().map(uid_of).unwrap_or_default();
-            let cluster = spec.as_ref().map(|spec| Cluster {
-                name: &backup.spec.cluster_ref.name,
-                namespace: &observed.namespace,
-                uid: &cluster_uid,
-                spec,
-                smallest_volume_bytes: None,
-                good_template: None,
-                platform: &context.platform,
-            });
-            let pods = match &cluster {
-                Some(cluster) => cluster.job_pod_settings(),
-                None => observed.status.pods.clone().unwrap_or_default(),
+            let origin = spec.as_ref().map(|spec| backup_origin(backup, spec, persisted));
+            let start = async {
+                let source = RestoreSource::from_artifact(store?, artifact);
+                let job =
+                    build_job(context, &observed, *purpose, &source, cluster.zip(origin), member);
+                apply(&context.client, &job).await.map_err(|error| error_text(&error))
             };
-            let builder = JobBuilder {
-                owner: JobOwner {
-                    kind: "MetaStoreBackup",
-                    name: &observed.name,
-                    uid: &uid,
-                    namespace: &observed.namespace,
-                },
-                pods: &pods,
-                platform: &context.platform,
-            };
-            let artifact = RestoreSource::from_artifact(backup.spec.store.clone(), artifact);
-            let job = job_name(&observed.name, *purpose);
-            let job = match (purpose, &cluster) {
-                (JobPurpose::Backup, Some(cluster)) => {
-                    builder.backup(&job, &artifact, cluster, member)
-                }
-                (JobPurpose::Backup, None) => return Ok(Requeue::requeue(WAIT_INTERVAL)),
-                (JobPurpose::Verify, _) => builder.verify(&job, &artifact),
-                (JobPurpose::Delete, _) => builder.delete(&job, &artifact),
-            };
+
             let mut delay = JOB_POLL_INTERVAL;
-            if let Err(error) = apply(&context.client, &job).await {
-                let (rejection, now) = (error_text(&error), Timestamp::now());
+            if let Err(rejection) = start.await {
+                let now = Timestamp::now();
                 (decision.status, delay) =
                     status_after_rejected_job(&backup.spec, &observed, *purpose, &rejection, now);
             }
             Some(delay)
         }
     };
+
     let new_outcome = serialize_backup_outcome(&decision.status).filter(|new| Some(new) != outcome);
     if let Some(new) = new_outcome.filter(|_| !is_expired) {
         merge_annotations(&api, &observed.name, string_map([(names::OUTCOME_ANNOTATION, &new)]))
@@ -280,6 +218,62 @@ pub async fn reconcile_backup_once(
     Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
 }
 
+fn backup_origin(
+    backup: &MetaStoreBackup,
+    spec: &ClusterSpec,
+    persisted: Option<PersistedState>,
+) -> BackupOrigin {
+    let abandoned_at = backup.annotations().get(names::ABANDONED_AT_ANNOTATION);
+    BackupOrigin {
+        schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
+        abandoned_at: abandoned_at.and_then(|time| time.parse().ok()),
+        needs_verification: backup.spec.verify,
+        predecessors: persisted.unwrap_or_default().predecessors,
+        settings: restore_settings(spec),
+    }
+}
+
+/// `cluster` is `None` if the cluster has been deleted, which only the backup Job itself needs.
+fn build_job(
+    context: &Context,
+    observed: &BackupObservation,
+    purpose: JobPurpose,
+    source: &RestoreSource,
+    cluster: Option<((&MetaStoreCluster, &ClusterSpec), BackupOrigin)>,
+    member: &str,
+) -> Job {
+    let BackupObservation { name, namespace, uid, .. } = observed;
+    let platform = &context.platform;
+    let cluster = cluster.map(|((object, spec), origin)| {
+        let name = object.metadata.name.as_deref().unwrap_or_default();
+        let uid = object.metadata.uid.as_deref().unwrap_or_default();
+        let cluster = Cluster {
+            name,
+            namespace,
+            uid,
+            spec,
+            smallest_volume_bytes: None,
+            good_template: None,
+            history_store: None,
+            platform,
+        };
+        (cluster, origin)
+    });
+
+    let pods = match &cluster {
+        Some((cluster, _)) => cluster.job_pod_settings(),
+        None => observed.status.pods.clone().unwrap_or_default(),
+    };
+    let owner = JobOwner { kind: "MetaStoreBackup", name, uid, namespace };
+    let builder = JobBuilder { owner, pods: &pods, platform };
+
+    let job = job_name(name, purpose);
+    match cluster.filter(|_| purpose == JobPurpose::Backup) {
+        Some((cluster, origin)) => builder.backup(&job, source, &cluster, member, to_json(origin)),
+        None => builder.for_artifact(&job, purpose.as_str(), source),
+    }
+}
+
 fn job_name(backup: &str, purpose: JobPurpose) -> String {
     format!("{backup}-{}", purpose.as_str())
 }
@@ -290,7 +284,7 @@ fn select_source_member(
 ) -> Result<BackupSource, (&'static str, String)> {
     let Some((cluster, spec)) = cluster else {
         let message = format!("there is no MetaStoreCluster {name}");
-        return Err((reasons::UNKNOWN, message));
+        return Err((reasons::CLUSTER_NOT_FOUND, message));
     };
     let status = cluster.status.as_ref();
     let members = status.into_iter().flat_map(|status| &status.members);
@@ -308,122 +302,4 @@ fn select_source_member(
         cluster_id,
         pods: spec.job_pod_settings(),
     })
-}
-
-async fn reconcile_schedule(
-    schedule: Arc<MetaStoreBackupSchedule>,
-    context: Arc<Context>,
-) -> Result<Requeue, ReconcileError> {
-    if !context.leadership.is_held() {
-        return Ok(Requeue::requeue(WAIT_INTERVAL));
-    }
-    Ok(reconcile_schedule_once(&schedule, &context).await?)
-}
-
-/// Observes a schedule, creates a backup if one is due, and expires old ones.
-///
-/// # Errors
-/// Fails if a Kubernetes API request fails. The controller retries.
-pub async fn reconcile_schedule_once(
-    schedule: &MetaStoreBackupSchedule,
-    context: &Context,
-) -> anyhow::Result<Requeue> {
-    if schedule.metadata.deletion_timestamp.is_some() {
-        return Ok(Requeue::await_change());
-    }
-    let name = schedule.name_any();
-    let namespace = schedule.namespace().unwrap_or_default();
-    let backups: Api<MetaStoreBackup> = context.api(&namespace);
-    let selector = ListParams::default().labels(&format!("{}={name}", names::SCHEDULE_LABEL));
-    let schedule_backups = backups.list(&selector).await?.items;
-    let tasks: Api<MetaStoreTask> = context.api(&namespace);
-    let tasks = tasks.list(&ListParams::default()).await?;
-    let restores = tasks.iter().filter(|task| !is_finished(task));
-    let restores =
-        restores.filter_map(|task| task.spec.restore_in_place.as_ref()?.backup_ref.as_ref());
-    let clusters: Api<MetaStoreCluster> = context.api(&namespace);
-    let clusters = clusters.list(&ListParams::default()).await?;
-    let new_clusters = clusters.iter().filter(|cluster| !is_bootstrapped(cluster));
-    let bootstraps = new_clusters.filter_map(|cluster| {
-        let restore = cluster.spec.bootstrap.restore.as_ref()?;
-        restore.backup_ref.as_ref()
-    });
-    let observed = ScheduleObservation {
-        in_use: restores.chain(bootstraps).map(|backup| backup.name.clone()).collect(),
-        generation: schedule.metadata.generation.unwrap_or(0),
-        created_at: schedule.creation_timestamp().map(|time| time.0),
-        run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
-        status: schedule.status.clone().unwrap_or_default(),
-        backups: schedule_backups.iter().map(scheduled_backup).collect(),
-        name,
-    };
-    let decision = decide_schedule(&schedule.spec, &observed, Timestamp::now());
-    if let Some((name, run_now)) = &decision.new_backup {
-        let object = new_backup(schedule, &namespace, name, run_now.as_deref());
-        apply(&context.client, &object).await?;
-    }
-    // Skip no-op writes, which would needlessly wake this controller.
-    if schedule.status.as_ref() != Some(&decision.status) {
-        let api: Api<MetaStoreBackupSchedule> = context.api(&namespace);
-        write_status(&api, &observed.name, &decision.status).await?;
-    }
-    for name in &decision.expired {
-        if !context.leadership.is_held() {
-            break;
-        }
-        let annotations = string_map([(names::EXPIRED_ANNOTATION, "true")]);
-        ignore_not_found(merge_annotations(&backups, name, annotations).await)?;
-    }
-    let requeue_after = decision.requeue_after;
-    Ok(requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
-}
-
-fn is_finished(task: &MetaStoreTask) -> bool {
-    let status = task.status.as_ref();
-    status.is_some_and(|status| status.finished_at.is_some())
-}
-
-fn is_bootstrapped(cluster: &MetaStoreCluster) -> bool {
-    let status = cluster.status.as_ref();
-    status.is_some_and(|status| status.cluster_id.is_some())
-}
-
-fn new_backup(
-    schedule: &MetaStoreBackupSchedule,
-    namespace: &str,
-    name: &str,
-    run_now: Option<&str>,
-) -> MetaStoreBackup {
-    let spec = schedule.spec.clone();
-    let labels = string_map([
-        (names::SCHEDULE_LABEL, &schedule.name_any()),
-        (names::CLUSTER_LABEL, &spec.cluster_ref.name),
-    ]);
-    let spec = BackupSpec { cluster_ref: spec.cluster_ref, store: spec.store, verify: spec.verify };
-    let mut object = MetaStoreBackup::new(name, spec);
-    object.metadata.namespace = Some(namespace.to_owned());
-    object.metadata.labels = Some(labels);
-    object.metadata.annotations =
-        run_now.map(|run_now| string_map([(names::RUN_NOW_ANNOTATION, run_now)]));
-    object
-}
-
-fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
-    let status = backup.status.clone().unwrap_or_default();
-    let is_stored = status.has_condition(conditions::COMPLETE, "True");
-    let taken_at = status.finished_at.as_ref().map(|time| time.0);
-    let created_at = backup.creation_timestamp().map(|time| time.0);
-    ScheduledBackup {
-        record: RetentionCandidate {
-            name: backup.name_any(),
-            taken_at: taken_at.or(created_at).unwrap_or(Timestamp::UNIX_EPOCH),
-            is_complete: is_stored && !status.has_condition(conditions::VERIFIED, "False"),
-            has_failed_verification: is_stored
-                && status.has_condition(conditions::VERIFIED, "False"),
-            is_verified: status.has_condition(conditions::VERIFIED, "True"),
-            cluster_id: status.cluster_id.clone().unwrap_or_default(),
-        },
-        phase: status.phase,
-        run_now: backup.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
-    }
 }

@@ -2,23 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use kube::runtime::controller::Action as Requeue;
+
+use kube::core::DeserializeGuard;
 use kube::runtime::events::Recorder;
 use kube::{Api, Client, Resource};
+use metastore_operator_api::{BackupStore, MetaStoreBackupStore};
 use metastore_operator_core::{Backoff, ClusterName, RolloutLimiter};
 use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
+use crate::alarm_poll::AlarmPolls;
 use crate::lease::Leadership;
 use crate::long_calls::LongCalls;
 use crate::nodes::Nodes;
 use crate::telemetry::Telemetry;
-
-/// Requeue interval after an error. Most errors are transient.
-const ERROR_INTERVAL: Duration = Duration::from_secs(3);
 
 /// State shared by all reconciliations.
 pub struct Context {
@@ -36,6 +35,7 @@ pub struct Context {
     pub nodes: Nodes,
     pub(crate) rollouts: Mutex<RolloutLimiter>,
     pub(crate) long_calls: LongCalls,
+    pub(crate) alarm_polls: AlarmPolls,
     pub(crate) capabilities: ArcSwap<Capabilities>,
     /// The members' client port. Always [`metastore_operator_api::names::CLIENT_PORT`], except in tests.
     pub(crate) client_port: u16,
@@ -49,10 +49,28 @@ impl Context {
         Api::namespaced(self.client.clone(), namespace)
     }
 
+    /// Returns the spec of a MetaStoreBackupStore, or `None` if it does not exist or cannot be decoded.
+    pub(crate) async fn backup_store(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> kube::Result<Option<BackupStore>> {
+        let api: Api<DeserializeGuard<MetaStoreBackupStore>> = self.api(namespace);
+        let Some(DeserializeGuard(store)) = api.get_opt(name).await? else { return Ok(None) };
+
+        let kind = MetaStoreBackupStore::kind(&());
+        let store = store.inspect_err(
+            |error| tracing::warn!(%kind, namespace, name, %error, "cannot decode an object"),
+        );
+        Ok(store.ok().map(|store| store.spec))
+    }
+
     /// Drops the metrics and backoff state of a deleted cluster, and stops counting it toward
     /// `--max-concurrent-rollouts`.
     pub(crate) fn forget(&self, cluster: &ClusterName) {
         self.telemetry.remove_cluster(&cluster.0, &cluster.1);
+        self.telemetry.forget_reconciles(cluster);
+        self.alarm_polls.stop(cluster);
         self.rollouts.lock().forget(cluster);
         self.backoff.lock().forget(cluster);
         self.uids.lock().remove(cluster);
@@ -71,22 +89,4 @@ impl Context {
     pub(crate) fn capabilities(&self) -> Capabilities {
         **self.capabilities.load()
     }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("{0:#}")]
-pub(crate) struct ReconcileError(#[from] anyhow::Error);
-
-pub(crate) fn error_policy<K>(object: Arc<K>, error: &ReconcileError, _: Arc<Context>) -> Requeue
-where
-    K: Resource,
-{
-    let meta = object.meta();
-    tracing::warn!(
-        namespace = meta.namespace,
-        name = meta.name,
-        error = %error,
-        "reconciliation failed"
-    );
-    Requeue::requeue(ERROR_INTERVAL)
 }

@@ -25,7 +25,8 @@ pub async fn job_state(
     read_job_state(client, namespace, name, owner_uid, |text| match purpose {
         JobPurpose::Backup => serde_json::from_str(text).map(JobReport::Backup),
         JobPurpose::Verify => serde_json::from_str(text).map(JobReport::Verify),
-        JobPurpose::Delete => Ok(JobReport::Deleted),
+        JobPurpose::Check => serde_json::from_str(text).map(JobReport::Check),
+        JobPurpose::Delete | JobPurpose::Pin => Ok(JobReport::Done),
     })
     .await
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::api::{Api, ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams};
-use kube::core::{GroupVersionKind, TypeMeta};
+use kube::core::{DeserializeGuard, GroupVersionKind, TypeMeta};
 use kube::runtime::watcher;
 use kube::{Client, Config, Resource, ResourceExt};
 use metastore_operator_api::names::{self, FIELD_MANAGER};
@@ -95,7 +95,7 @@ pub(crate) async fn object_state(client: &Client, desired: &Value) -> kube::Resu
     };
     let is_terminating = live.metadata.deletion_timestamp.is_some();
     let live = serde_json::to_value(&live).map_err(kube::Error::SerdeError)?;
-    // Names can collide across clusters: the clusters `a` and `a-read` both need a Service named `a-read`.
+    // Names can collide across clusters: the clusters `a` and `a-peer` both need a Service named `a-peer`.
     let label_matches = |key: &&str| {
         let path = format!("/metadata/labels/{}", key.replace('/', "~1"));
         live.pointer(&path) == desired.pointer(&path)
@@ -239,15 +239,20 @@ pub(crate) fn ignore_not_found<T>(result: kube::Result<T>) -> kube::Result<()> {
     }
 }
 
-/// Lists custom resources, treating a missing CRD as an empty list. During an uninstall, the operator may still have to
-/// finalize a MetaStoreCluster after the CRDs of backups and tasks have been deleted.
-pub(crate) async fn list_if_crd_exists<K>(api: &Api<K>) -> kube::Result<Vec<K>>
+/// Lists the custom resources that can be decoded. Their own controller reports the others.
+///
+/// A missing CRD counts as an empty list. During an uninstall, the operator may still have to finalize
+/// a MetaStoreCluster after the CRDs of backups and tasks have been deleted.
+pub(crate) async fn list_decodable<K>(
+    api: &Api<DeserializeGuard<K>>,
+    parameters: &ListParams,
+) -> kube::Result<Vec<K>>
 where
-    K: Clone + DeserializeOwned + Debug,
+    K: Resource + Clone + DeserializeOwned + Debug,
 {
-    match api.list(&ListParams::default()).await {
+    match api.list(parameters).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(Vec::new()),
-        listed => listed.map(|list| list.items),
+        listed => Ok(listed?.into_iter().filter_map(|object| object.0.ok()).collect()),
     }
 }
 
@@ -301,15 +306,19 @@ pub(crate) fn child_watch_config() -> watcher::Config {
     watcher::Config::default().labels(&format!("{}={}", names::MANAGED_BY_LABEL, names::MANAGED_BY))
 }
 
-/// Formats an error chain for a status or an Event. Kubernetes API errors are reduced to their message.
+/// Formats an error chain for a status or an Event. Kubernetes API errors are reduced to their message, and a cause
+/// is omitted if an outer error already quotes it.
 pub fn format_error_chain(error: &anyhow::Error) -> String {
-    let mut parts = Vec::new();
+    let mut parts: Vec<String> = Vec::new();
     for cause in error.chain() {
         if let Some(error @ kube::Error::Api(_)) = cause.downcast_ref() {
             parts.push(error_text(error));
             break;
         }
-        parts.push(cause.to_string());
+        let text = cause.to_string();
+        if !parts.iter().any(|part| part.contains(&text)) {
+            parts.push(text);
+        }
     }
     parts.join(": ")
 }

@@ -7,11 +7,14 @@
 //! This crate talks to the Kubernetes API, members and object stores. It makes no decisions about clusters.
 
 pub mod agent;
+mod alarm_poll;
 mod apply;
 mod assignment;
+pub mod backup_store;
 mod backups;
 mod certificates;
 mod context;
+mod controller;
 mod job_state;
 mod kubernetes;
 mod lease;
@@ -24,6 +27,7 @@ mod persisted_state;
 mod random;
 mod reconcile;
 mod redirect;
+mod schedules;
 pub mod settings;
 pub mod table;
 mod telemetry;
@@ -39,12 +43,13 @@ pub mod testing {
         HashKv, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes, download_snapshot,
         wait_until_reachable,
     };
-    pub use crate::backups::{reconcile_backup_once, reconcile_schedule_once, reconcile_task_once};
+    pub use crate::backups::{reconcile_backup_once, reconcile_task_once};
     pub use crate::certificates::{
         CertificateAuthority, LeafCertificate, RotationStep, new_ca, renew_before, secret_object,
         sign,
     };
     pub use crate::context::Context;
+    pub use crate::controller::contain;
     pub use crate::job_state::job_state;
     pub use crate::kubernetes::{client_with_timeout, is_superset};
     pub use crate::long_calls::LongCalls;
@@ -53,6 +58,7 @@ pub mod testing {
     pub use crate::observe::{image_tag, summarize_backups};
     pub use crate::persisted_state::{data as state_data, read as read_state};
     pub use crate::reconcile::{reconcile_once, should_write_counters};
+    pub use crate::schedules::reconcile_schedule_once;
     pub use crate::telemetry::Telemetry;
     pub use crate::users::sync_users;
 }

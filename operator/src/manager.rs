@@ -16,16 +16,18 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::api::{Api, ListParams, Patch, PatchParams};
+use kube::core::DeserializeGuard;
 use kube::runtime::events::{Recorder, Reporter};
 use kube::runtime::reflector::ObjectRef;
 use kube::runtime::{Controller, watcher};
 use kube::{Client, Config, ResourceExt};
 use metastore_operator_api::{MetaStoreCluster, MetaStoreTask, MetaStoreUser, names};
 use metastore_operator_core::{Action, RolloutLimiter, decide};
-use metastore_operator_resources::{Capabilities, PlatformSettings};
+use metastore_operator_resources::{Capabilities, PlatformSettings, StringMap};
 use parking_lot::Mutex;
 
-use crate::context::{Context, error_policy};
+use crate::alarm_poll::AlarmPolls;
+use crate::context::Context;
 use crate::kubernetes::{child_watch_config, client_with_timeout, error_text, scoped_api};
 use crate::lease::{self, Leadership};
 use crate::long_calls::LongCalls;
@@ -33,7 +35,7 @@ use crate::nodes::Nodes;
 use crate::reconcile::{observe_cluster, reconcile};
 use crate::settings::{LogFormat, Settings};
 use crate::telemetry::Telemetry;
-use crate::{backups, table, users};
+use crate::{backups, controller, schedules, table, users};
 
 /// Timeout for Kubernetes API requests. Without it, a hung request would block reconciliation of its cluster.
 const API_TIMEOUT: Duration = Duration::from_secs(30);
@@ -41,6 +43,9 @@ const API_TIMEOUT: Duration = Duration::from_secs(30);
 const LEASE_API_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often to rediscover optional APIs, since cert-manager may be installed after the operator.
 const DISCOVERY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How many clusters are reconciled at once. Clusters whose members time out must leave room for the others.
+const CONCURRENT_RECONCILES: u16 = 32;
 
 /// Sets up logging to standard error.
 pub fn init_logging(format: LogFormat) {
@@ -72,7 +77,7 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     let listener = metastore_network::sockets::listen(settings.listen)
         .await
         .with_context(|| format!("listening on {}", settings.listen))?;
-    tokio::spawn(serve_health(listener, context.telemetry.clone()));
+
     tokio::spawn(refresh_capabilities(context.clone()));
     tokio::spawn(report_leadership(context.clone()));
     let leases: Option<Api<Lease>> = match settings.lease_namespace.as_str() {
@@ -90,12 +95,15 @@ pub async fn run(settings: &Settings) -> anyhow::Result<()> {
     if settings.namespaces.is_empty() {
         // Only a cluster-wide operator has the ClusterRole needed to read nodes.
         let (watch_context, client) = (context.clone(), watch_client.clone());
-        tokio::spawn(async move { watch_context.nodes.watch(client).await });
+        let health = context.telemetry.add_watch("Node");
+        tokio::spawn(async move { watch_context.nodes.watch(client, &health).await });
         controllers.extend(controllers_for(&context, &watch_client, None));
     }
     for namespace in &settings.namespaces {
         controllers.extend(controllers_for(&context, &watch_client, Some(namespace)));
     }
+    // Only now do the probes know of all watches.
+    tokio::spawn(serve_health(listener, context.telemetry.clone()));
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         namespaces = settings.namespaces.join(","),
@@ -135,6 +143,7 @@ pub async fn make_context(
             operator_namespace: settings.lease_namespace.clone(),
             assigns_user_ids: settings.openshift,
             pod_monitor_labels: settings.pod_monitor_labels.clone(),
+            proxy_environment: proxy_environment(),
         },
         leadership,
         installation: settings.lease_namespace.clone(),
@@ -145,10 +154,23 @@ pub async fn make_context(
         nodes: Nodes::default(),
         rollouts: Mutex::new(RolloutLimiter::new(settings.max_concurrent_rollouts)),
         long_calls: LongCalls::default(),
+        alarm_polls: AlarmPolls::default(),
         capabilities: ArcSwap::from_pointee(capabilities(&client, Capabilities::default()).await),
         client_port,
         client,
     })
+}
+
+/// Returns the operator's proxy variables. Outside Kubernetes, they say nothing about the Pods' network.
+fn proxy_environment() -> StringMap {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    if variable("KUBERNETES_SERVICE_HOST").is_none() {
+        return StringMap::new();
+    }
+
+    let entry =
+        |name: &str| Some((name.to_owned(), variable(name).or(variable(&name.to_lowercase()))?));
+    ["HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY"].into_iter().filter_map(entry).collect()
 }
 
 fn replica_name(settings: &Settings) -> String {
@@ -175,12 +197,12 @@ pub async fn check_crds(namespaces: &[String], client: &Client) -> anyhow::Resul
 }
 
 async fn require_crds(client: &Client, namespace: Option<&str>) -> anyhow::Result<()> {
-    let clusters = scoped_api::<MetaStoreCluster>(client, namespace);
+    let clusters = scoped_api::<DeserializeGuard<MetaStoreCluster>>(client, namespace);
     match clusters.list(&ListParams::default().limit(1)).await {
         Ok(_) => Ok(()),
         Err(kube::Error::Api(status)) if status.code == 404 => Err(anyhow!(
             "the metastore.io/v1alpha1 CRDs are not installed: install the chart \
-             metastore-operator-crds, or run `kubectl apply --server-side -f crds/`"
+             metastore-operator with crds.enabled, or run `kubectl apply --server-side -f crds/`"
         )),
         // The namespace may have been deleted, along with our Role. Keep managing the other namespaces.
         Err(kube::Error::Api(status)) => {
@@ -220,7 +242,7 @@ async fn reject_outdated_crds(client: &Client) -> anyhow::Result<()> {
         if let Some(field) = missing {
             return Err(anyhow!(
                 "the CRD {name} is older than this operator: it has no field {field}; upgrade the chart \
-                 metastore-operator-crds, or run `kubectl apply --server-side -f crds/`"
+                 metastore-operator, or run `kubectl apply --server-side -f crds/`"
             ));
         }
     }
@@ -279,17 +301,17 @@ async fn report_leadership(context: Arc<Context>) {
 }
 
 async fn serve_health(listener: tokio::net::TcpListener, telemetry: Arc<Telemetry>) {
-    let liveness = telemetry.clone();
-    let health = move || async move {
-        if liveness.is_alive() {
-            (StatusCode::OK, "ok\n")
-        } else {
-            (StatusCode::SERVICE_UNAVAILABLE, "no successful reconciliation in ten minutes\n")
-        }
+    let respond = |problem: Option<String>| match problem {
+        None => (StatusCode::OK, "ok\n".to_owned()),
+        Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n"),
     };
+    let (liveness, readiness) = (telemetry.clone(), telemetry.clone());
     let router = Router::new()
-        .route("/healthz", get(health))
-        .route("/readyz", get(|| async { "ok\n" }))
+        .route(
+            "/healthz",
+            get(move || async move { respond(liveness.liveness_problem().map(str::to_owned)) }),
+        )
+        .route("/readyz", get(move || async move { respond(readiness.readiness_problem()) }))
         .route("/metrics", get(move || async move { telemetry.text() }));
     if let Err(error) = axum::serve(listener, router).await {
         tracing::error!(%error, "the health and metrics server failed");
@@ -304,13 +326,15 @@ fn controllers_for(
     vec![
         clusters_controller(context, watch_client, namespace),
         backups::backups_controller(context, watch_client, namespace),
-        backups::schedules_controller(context, watch_client, namespace),
+        schedules::schedules_controller(context, watch_client, namespace),
         backups::tasks_controller(context, watch_client, namespace),
         users::users_controller(context, watch_client, namespace),
     ]
 }
 
-fn owning_cluster<K: kube::Resource>(object: K) -> Option<ObjectRef<MetaStoreCluster>> {
+type ClusterRef = ObjectRef<DeserializeGuard<MetaStoreCluster>>;
+
+fn owning_cluster<K: kube::Resource>(object: K) -> Option<ClusterRef> {
     let meta = object.meta();
     let name = meta.labels.as_ref()?.get(names::CLUSTER_LABEL)?;
     Some(ObjectRef::new(name).within(meta.namespace.as_deref()?))
@@ -321,37 +345,29 @@ fn clusters_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let controller = Controller::new(
-        scoped_api::<MetaStoreCluster>(client, namespace),
-        watcher::Config::default(),
-    )
-    .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), owning_cluster)
-    .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), owning_cluster)
-    .watches(scoped_api::<Job>(client, namespace), child_watch_config(), owning_cluster)
-    .watches(scoped_api::<MetaStoreTask>(client, namespace), watcher::Config::default(), |task| {
-        let namespace = task.namespace()?;
-        Some(ObjectRef::new(&task.spec.cluster_ref.name).within(&namespace))
+    let all = watcher::Config::default;
+    let alarms = context.alarm_polls.subscribe(namespace);
+    let config = kube::runtime::controller::Config::default()
+        .debounce(Duration::from_millis(200))
+        .concurrency(CONCURRENT_RECONCILES);
+
+    let controller = Controller::new(scoped_api(client, namespace), all())
+        .watches(scoped_api::<StatefulSet>(client, namespace), child_watch_config(), owning_cluster)
+        .watches(scoped_api::<Pod>(client, namespace), child_watch_config(), owning_cluster)
+        .watches(scoped_api::<Job>(client, namespace), child_watch_config(), owning_cluster)
+        .watches(scoped_api::<DeserializeGuard<MetaStoreTask>>(client, namespace), all(), |task| {
+            let task = task.0.ok()?;
+            Some(ClusterRef::new(&task.spec.cluster_ref.name).within(&task.namespace()?))
+        })
+        .watches(scoped_api::<DeserializeGuard<MetaStoreUser>>(client, namespace), all(), |user| {
+            let user = user.0.ok()?;
+            Some(ClusterRef::new(&user.spec.cluster_ref.name).within(&user.namespace()?))
+        })
+        .reconcile_on(alarms.map(|(namespace, name)| ClusterRef::new(&name).within(&namespace)))
+        .with_config(config);
+    controller::run(controller, context, namespace, |cluster, context| {
+        reconcile(cluster, context).boxed()
     })
-    .watches(scoped_api::<MetaStoreUser>(client, namespace), watcher::Config::default(), |user| {
-        let namespace = user.namespace()?;
-        Some(ObjectRef::new(&user.spec.cluster_ref.name).within(&namespace))
-    })
-    .with_config(
-        kube::runtime::controller::Config::default()
-            .debounce(Duration::from_millis(200))
-            .concurrency(8),
-    )
-    .shutdown_on_signal();
-    let context = context.clone();
-    let results = controller.run(reconcile, error_policy, context.clone());
-    let forget_deleted = move |result| {
-        // kube does not reconcile deleted objects. This error, from the next requeue, is how we detect a deletion.
-        if let Err(kube::runtime::controller::Error::ObjectNotFound(object)) = result {
-            context.forget(&(object.namespace.unwrap_or_default(), object.name));
-        }
-        std::future::ready(())
-    };
-    results.for_each(forget_deleted).boxed()
 }
 
 /// Prints the next action for a cluster, and why. `change` is an optional merge patch of the spec to preview.

@@ -203,7 +203,8 @@ impl MemberClient {
 
     pub(crate) async fn status(&self) -> Result<(ProbeResponse, StorageState), CallError> {
         let started = Instant::now();
-        let request = self.request(pb::StatusRequest::default(), PROBE_TIMEOUT);
+        let request =
+            self.request(pb::StatusRequest { member: 0, with_quota_usage: true }, PROBE_TIMEOUT);
         let response = with_timeout(PROBE_TIMEOUT, self.maintenance().status(request)).await?;
         let header = response.header.unwrap_or_default();
         let storage = storage_state(&response.errors);
@@ -213,7 +214,7 @@ impl MemberClient {
             cluster_id: header.cluster_id,
             leader_id: response.leader,
             is_learner: response.is_learner,
-            version: response.version,
+
             storage_version: response.storage_version,
             revision: header.revision,
             raft_index: response.raft_index,
@@ -221,6 +222,7 @@ impl MemberClient {
             db_size_bytes: response.db_size,
             db_in_use_bytes: response.db_size_in_use,
             db_quota_bytes: response.db_size_quota,
+            quota_used_bytes: response.quota_used_bytes,
             is_mirroring: response.is_mirroring,
             alarms: response.errors.iter().map(String::as_str).filter_map(parse_alarm).collect(),
         };

@@ -9,6 +9,8 @@ use kube::{Client, ResourceExt};
 use metastore_operator_core::NodeObservation;
 use parking_lot::Mutex;
 
+use crate::telemetry::Watch;
+
 /// The node cache. Empty until the initial list completes.
 #[derive(Default)]
 pub struct Nodes(Mutex<Writer<Node>>);
@@ -20,12 +22,20 @@ impl Nodes {
     }
 
     /// Keeps the cache up to date. Never returns.
-    pub(crate) async fn watch(&self, client: Client) {
+    pub(crate) async fn watch(&self, client: Client, health: &Watch) {
+        // The operator also works without nodes.
+        health.record_sync();
         let mut events = events(client).default_backoff().boxed();
         while let Some(event) = events.next().await {
             match event {
                 Ok(event) => self.apply(&event),
-                Err(error) => tracing::warn!(%error, "cannot watch nodes"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot watch nodes");
+                    let is_forbidden = matches!(&error, watcher::Error::InitialListFailed(kube::Error::Api(status)) if status.code == 403);
+                    if !is_forbidden {
+                        health.record_error();
+                    }
+                }
             }
         }
     }

@@ -16,9 +16,13 @@ use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::api::{Api, ListParams, ObjectList};
 use kube::{Client, ResourceExt};
-use metastore_operator_api::{ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names};
-use metastore_operator_core::{Observation, PersistedState, SpecContext};
-use metastore_operator_resources::{Cluster, SeedRestore, member_template, template_hash};
+use metastore_operator_api::{
+    BackupStore, ClusterSpec, DEFAULT_BUMP_REVISION, MetaStoreCluster, names,
+};
+use metastore_operator_core::{MemberObservation, Observation, PersistedState, SpecContext};
+use metastore_operator_resources::{
+    Cluster, SeedRestore, claim_metadata_patch, member_template, template_hash,
+};
 
 pub use self::backups::summarize as summarize_backups;
 pub(crate) use self::members::DEFRAGMENTED_ANNOTATION;
@@ -46,6 +50,10 @@ pub(crate) struct ClusterView {
     pub(crate) orphaned_stateful_sets: Vec<String>,
     /// The backup from which the first member restores its data.
     pub(crate) restore: Option<SeedRestore>,
+    /// The backup store of `spec.history`, if both exist.
+    pub(crate) history_store: Option<BackupStore>,
+    /// The PVCs whose labels or annotations are outdated, with their merge patches.
+    pub(crate) claim_patches: Vec<(String, serde_json::Value)>,
 }
 
 /// A cluster's child objects. They are read first, because the [`metastore_operator_core::EffectiveSpec`] (the spec
@@ -146,9 +154,8 @@ pub(crate) async fn observe(
         .filter(|name| !members.iter().any(|member| &member.name == name))
         .collect();
 
-    let template = member_template(cluster).and_then(|text| Ok((text, template_hash(cluster)?)));
-    let template = template.map_err(|error| error.to_string());
-    let (serialized_template, desired_template_hash) = template.clone().unwrap_or_default();
+    let (serialized_template, desired_template_hash) =
+        (member_template(cluster), template_hash(cluster));
     for member in &mut members {
         member.has_config_drift =
             members::has_config_drift(cluster, member, config_maps, &desired_template_hash);
@@ -169,6 +176,7 @@ pub(crate) async fn observe(
     let mut observation = Observation {
         cluster: cluster.name.to_owned(),
         namespace: cluster.namespace.to_owned(),
+        uid: cluster.uid.to_owned(),
         generation: object.metadata.generation.unwrap_or(0),
         is_deleting: object.metadata.deletion_timestamp.is_some(),
         has_finalizer: object.finalizers().iter().any(|name| name == FINALIZER),
@@ -194,7 +202,7 @@ pub(crate) async fn observe(
             let artifact = restore.as_ref().map(|restore| restore.source.display_name());
             artifact.map_err(Clone::clone)
         }),
-        template_error: template.err(),
+
         serialized_template,
         desired_template_hash,
         serialized_spec: serialized_spec(cluster)?,
@@ -203,7 +211,7 @@ pub(crate) async fn observe(
         next_member_name: format!("{}-{}", cluster.name, random_string(NAME_SUFFIX_LENGTH)),
         previous_status: object.status.clone().unwrap_or_default(),
         tasks,
-        backups: backups::observe(context, cluster, now).await?,
+        backups: backups::observe(context, cluster, persisted.as_ref(), now).await?,
         history: history::observe(client, cluster, pods).await?,
         members,
         ..Observation::default()
@@ -223,6 +231,13 @@ pub(crate) async fn observe(
         objects::stale_objects(context, cluster, &observation, &passwords).await?;
     let orphans = orphaned_stateful_sets.iter();
     stale.extend(orphans.map(|name| format!("StatefulSet/{name} (orphaned)")));
+    let claim_patch = |member: &MemberObservation| {
+        let claim = claims.get(&names::claim(&member.name))?;
+        Some((claim.name_any(), claim_metadata_patch(cluster, &member.name, &claim.metadata)?))
+    };
+    let claim_patches: Vec<_> = observation.members.iter().filter_map(claim_patch).collect();
+    stale.extend(claim_patches.iter().map(|(name, _)| format!("PersistentVolumeClaim/{name}")));
+
     observation.stale_objects = stale;
     observation.missing_objects = missing;
     observation.name_conflicts = foreign;
@@ -231,6 +246,8 @@ pub(crate) async fn observe(
         passwords,
         clients,
         orphaned_stateful_sets,
+        claim_patches,
+        history_store: cluster.history_store.cloned(),
         restore: in_place.or(bootstrap_restore.and_then(Result::ok)),
     })
 }

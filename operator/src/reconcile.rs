@@ -1,6 +1,5 @@
 //! Reconciles one cluster: observe, decide, act, and write the status.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -10,17 +9,19 @@ use kube::runtime::controller::Action as Requeue;
 use kube::runtime::events::{Event, EventType};
 use kube::{Resource, ResourceExt};
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ClusterStatus, MetaStoreCluster, names};
+use metastore_operator_api::{BackupStore, ClusterStatus, MetaStoreCluster, names};
 use metastore_operator_core::{
-    Action, Decision, EffectiveSpec, Observation, ReconcileFailure, StartMode, StatusChange,
-    StorageEvent, decide, status_after_action, status_after_failed_observation, storage_events,
+    Action, ClusterName, Decision, EffectiveSpec, Observation, ReconcileFailure, StartMode,
+    StatusChange, StorageEvent, decide, status_after_action, status_after_failed_observation,
+    storage_events,
 };
 use metastore_operator_resources::{Cluster, has_pod_monitor};
 
 use crate::apply::Applier;
 use crate::assignment;
-use crate::context::{Context, ReconcileError};
-use crate::kubernetes::{format_error_chain, uid_of, write_status};
+use crate::context::Context;
+use crate::controller::{Aborted, STANDBY_INTERVAL, contain};
+use crate::kubernetes::{format_error_chain, short_hash, uid_of, write_status};
 use crate::observe::{Children, ClusterView, observe};
 use crate::users;
 
@@ -28,25 +29,30 @@ use crate::users;
 const IN_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Requeue interval for a cluster that another installation of the operator manages.
 const ASSIGNMENT_INTERVAL: Duration = Duration::from_secs(60);
-/// Requeue interval while another replica is the leader.
-const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Minimum interval between status updates that only change counters, such as revisions.
 const STATUS_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 
-/// The controller's entry point. Reconciles the cluster if this replica is the leader, and records metrics.
+/// The controller's entry point. Reconciles the cluster, and records metrics.
 pub(crate) async fn reconcile(
-    object: Arc<MetaStoreCluster>,
-    context: Arc<Context>,
-) -> Result<Requeue, ReconcileError> {
-    if !context.leadership.is_held() {
-        let namespace = object.namespace().unwrap_or_default();
-        context.telemetry.remove_cluster(&namespace, &object.name_any());
-        return Ok(Requeue::requeue(STANDBY_INTERVAL));
-    }
+    object: &MetaStoreCluster,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
+    let name = (object.namespace().unwrap_or_default(), object.name_any());
+    context.telemetry.expect_reconciles(&name);
+
     let started = std::time::Instant::now();
-    let outcome = reconcile_once(&object, &context).await;
-    context.telemetry.record_reconcile(started.elapsed(), outcome.is_ok());
-    Ok(outcome?)
+    let outcome = contain(reconcile_once(object, context)).await;
+    context.telemetry.record_reconcile(&name, started.elapsed(), outcome.is_ok());
+
+    match outcome {
+        Err(error) if error.is::<Aborted>() => {
+            let previous = object.status.clone().unwrap_or_default();
+            Err(report_observation_failure(context, &name, &previous, error, Timestamp::now())
+                .await)
+        }
+        outcome => outcome,
+    }
 }
 
 /// Reconciles a cluster once. The caller must hold the leader election Lease.
@@ -74,7 +80,9 @@ pub async fn reconcile_once(
     let assignment = match assignment::sync(context, &namespace, &name, now).await {
         Ok(assignment) => assignment,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &previous, error.into(), now).await);
+            return Err(
+                report_observation_failure(context, &key, &previous, error.into(), now).await
+            );
         }
     };
     if let Some(other) =
@@ -92,7 +100,7 @@ pub async fn reconcile_once(
     let (effective, mut observed) = match observe_cluster(context, &object, now).await {
         Ok(result) => result,
         Err(error) => {
-            return Err(report_observation_failure(&api, &name, &previous, error, now).await);
+            return Err(report_observation_failure(context, &key, &previous, error, now).await);
         }
     };
     let duplicate_operator =
@@ -102,7 +110,7 @@ pub async fn reconcile_once(
     let may_roll =
         context.rollouts.lock().may_roll(&key, &effective.spec, &observed.observation, now);
     observed.observation.must_defer_rollout = !may_roll;
-    let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
+    let cluster = to_cluster(context, &effective, observed.history_store.as_ref(), &key, &uid);
     let decision = decide(&effective.spec, &observed.observation, now);
     if !matches!(decision.action, Action::Wait(_)) {
         tracing::info!(namespace, cluster = name, action = ?decision.action, why = decision.why, "applying an action");
@@ -167,6 +175,7 @@ pub async fn reconcile_once(
     }
     if matches!(decision.action, Action::Wait(_)) {
         users::sync(&applier).await;
+        poll_for_alarms(context, &key, &observed, decision.requeue_after);
     }
     let Err(error) = outcome else {
         return Ok(Requeue::requeue(if in_progress {
@@ -188,11 +197,27 @@ pub async fn reconcile_once(
     Err(error.context(format!("{:?}", decision.action)))
 }
 
+fn poll_for_alarms(
+    context: &Context,
+    cluster: &ClusterName,
+    observed: &ClusterView,
+    duration: Duration,
+) {
+    let mut members = observed.observation.members.iter();
+    let voter = members.find_map(|member| {
+        let response = member.probe.response().filter(|response| !response.is_learner)?;
+        Some((observed.clients.get(&member.name)?, response))
+    });
+    if let Some((client, response)) = voter {
+        context.alarm_polls.start(cluster, client, response, duration);
+    }
+}
+
 fn to_cluster<'a>(
     context: &'a Context,
     effective: &'a EffectiveSpec,
-    name: &'a str,
-    namespace: &'a str,
+    history_store: Option<&'a BackupStore>,
+    (namespace, name): &'a ClusterName,
     uid: &'a str,
 ) -> Cluster<'a> {
     Cluster {
@@ -202,6 +227,7 @@ fn to_cluster<'a>(
         spec: &effective.spec,
         smallest_volume_bytes: effective.smallest_volume_bytes,
         good_template: effective.good_template.as_deref(),
+        history_store,
         platform: &context.platform,
     }
 }
@@ -212,16 +238,24 @@ pub(crate) async fn observe_cluster(
     object: &MetaStoreCluster,
     now: Timestamp,
 ) -> anyhow::Result<(EffectiveSpec, ClusterView)> {
-    let (name, namespace) = (object.name_any(), object.namespace().unwrap_or_default());
+    let name = (object.namespace().unwrap_or_default(), object.name_any());
     let uid = uid_of(object);
-    let children = Children::read(&context.client, &namespace, &name).await?;
+    let children = Children::read(&context.client, &name.0, &name.1).await?;
     let spec_context = children.spec_context();
+    // A rollback does not affect `history`.
+    let history_store = match &object.spec.history {
+        Some(history) => context.backup_store(&name.0, &history.store_ref.name).await?,
+        None => None,
+    };
+
     let mut effective = EffectiveSpec::new(&object.spec, &spec_context);
-    let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
+    let cluster = to_cluster(context, &effective, history_store.as_ref(), &name, &uid);
     let mut observed = observe(context, object, &cluster, &children, now).await?;
+    observed.observation.unapplied_setting = effective.unapplied_setting.clone();
+
     if let Some((rollback, good)) = effective.roll_back(&observed.observation, &spec_context, now) {
         effective = good;
-        let cluster = to_cluster(context, &effective, &name, &namespace, &uid);
+        let cluster = to_cluster(context, &effective, history_store.as_ref(), &name, &uid);
         observed = observe(context, object, &cluster, &children, now).await?;
         observed.observation.rollback = Some(rollback);
     }
@@ -230,17 +264,19 @@ pub(crate) async fn observe_cluster(
 
 /// Reports in the status why the cluster could not be observed, and returns the error.
 async fn report_observation_failure(
-    api: &Api<MetaStoreCluster>,
-    name: &str,
+    context: &Context,
+    (namespace, name): &ClusterName,
     previous: &ClusterStatus,
     error: anyhow::Error,
     now: Timestamp,
 ) -> anyhow::Error {
     let error = error.context("observing the cluster");
     let status = status_after_failed_observation(previous, &to_reconcile_failure(&error), now);
+    context.telemetry.record_conditions(namespace, name, &status.conditions);
+
     // The status update will probably fail too. The original error is the more useful one.
     if status != *previous {
-        let _ = write_status(api, name, &status).await;
+        let _ = write_status(&context.api::<MetaStoreCluster>(namespace), name, &status).await;
     }
     error
 }
@@ -282,7 +318,7 @@ fn bootstrap_restore_result<'a>(action: &Action, observed: &'a Observation) -> O
     let Action::SetStartMode { name, start: StartMode::Run, .. } = action else {
         return None;
     };
-    observed.member(name)?.pod.as_ref()?.restore_result.as_deref()
+    Some(&observed.member(name)?.pod.as_ref()?.restore_result.as_ref()?.message)
 }
 
 async fn publish(
@@ -298,7 +334,8 @@ async fn publish(
         type_: kind,
         reason: reason.to_owned(),
         note: Some(note[..end].to_owned()),
-        action: reason.to_owned(),
+        // The recorder merges Events with the same action into a series, which keeps the first note.
+        action: format!("{reason}-{}", short_hash(&note.into())),
         secondary: None,
     };
     if let Err(error) = context.recorder.publish(&event, &object.object_ref(&())).await {

@@ -90,7 +90,15 @@ pub enum AgentCommand {
     /// Take a snapshot from a member and store it.
     Backup,
     /// Restore a backup into a temporary directory and verify its hash.
+    TestRestore,
+    /// Test-restore a backup, and record the result in its manifest.
     Verify,
+    /// Report whether a backup exists.
+    Check,
+    /// Exempt a backup from its schedule's retention.
+    Pin,
+    /// Apply a schedule's retention to the backups that were taken before the cluster was restored.
+    Prune,
     /// Delete a backup from the backup store.
     Delete,
     /// Restore a backup into an empty data directory.

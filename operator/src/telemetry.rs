@@ -1,16 +1,64 @@
-//! Prometheus metrics and the liveness check.
+//! Prometheus metrics and the health checks.
 
-use std::time::{Duration, Instant};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use metastore_operator_api::conditions::{CLUSTER_CONDITIONS, reasons};
 use metastore_operator_api::{ClusterStatus, names};
+use metastore_operator_core::ClusterName;
 use parking_lot::Mutex;
 use prometheus::{
     HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
+use tokio::time::Instant;
 
-/// The operator is considered stuck if every reconciliation fails for this long.
+/// The operator fails its liveness probe if it has been stuck for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(600);
+/// Every cluster is requeued within a minute. It counts as stalled if none of its reconciliations has
+/// finished for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(300);
+/// A failing watch retries within this time, so a longer pause between errors means that it works.
+const WATCH_RETRY_MAX: Duration = Duration::from_secs(90);
+/// Single errors are normal, as when an API server restarts.
+const WATCH_ERRORS_TOLERATED: Duration = Duration::from_secs(30);
+
+/// The health of a controller's watches.
+pub struct Watch {
+    kind: String,
+    /// `None` once the first list has arrived.
+    unsynced_since: Mutex<Option<Instant>>,
+    /// When the current streak of errors began, and its latest error.
+    errors: Mutex<Option<(Instant, Instant)>>,
+}
+
+impl Watch {
+    /// Records that the first list has arrived.
+    pub fn record_sync(&self) {
+        *self.unsynced_since.lock() = None;
+    }
+
+    /// Records a failed list or watch request.
+    pub fn record_error(&self) {
+        let now = Instant::now();
+        let first = self.error_streak().map_or(now, |(first, _)| first);
+        *self.errors.lock() = Some((first, now));
+    }
+
+    fn error_streak(&self) -> Option<(Instant, Instant)> {
+        self.errors.lock().filter(|(_, latest)| latest.elapsed() < WATCH_RETRY_MAX)
+    }
+
+    fn failing_for(&self) -> Option<Duration> {
+        let streak = self
+            .error_streak()
+            .filter(|(first, latest)| *latest - *first >= WATCH_ERRORS_TOLERATED);
+        let since = self.unsynced_since.lock().or(streak.map(|(first, _)| first));
+        since.map(|since| since.elapsed())
+    }
+}
 
 /// Metrics of the operator.
 pub struct Telemetry {
@@ -22,6 +70,12 @@ pub struct Telemetry {
     archive_behind: IntGaugeVec,
     last_backup: IntGaugeVec,
     expected_targets: IntGaugeVec,
+    watch_healthy: IntGaugeVec,
+    stalled_reconciles: IntGauge,
+    undecodable_objects: IntGaugeVec,
+    watches: Mutex<Vec<Arc<Watch>>>,
+    /// When each cluster's last reconciliation finished, or its first one began.
+    reconciled_at: Mutex<BTreeMap<ClusterName, Instant>>,
     /// When the current streak of failed reconciliations began, and when the latest one failed.
     failure_streak: Mutex<Option<(Instant, Instant)>>,
 }
@@ -63,7 +117,7 @@ impl Telemetry {
         )?;
         let last_backup = cluster_gauge(
             "metastore_operator_last_backup_timestamp_seconds",
-            "Recovery point of the newest complete backup.",
+            "Recovery point of the newest verified backup.",
             &[],
         )?;
         let expected_targets = cluster_gauge(
@@ -71,6 +125,28 @@ impl Telemetry {
             "Members that Prometheus should discover through the PodMonitor of a cluster.",
             &[],
         )?;
+        let watch_healthy = IntGaugeVec::new(
+            Opts::new(
+                "metastore_operator_watch_healthy",
+                "0 while a watch of a controller is failing.",
+            ),
+            &["kind"],
+        )?;
+        let stalled_reconciles = IntGauge::new(
+            "metastore_operator_stalled_reconciles",
+            "Clusters that have not been reconciled for five minutes.",
+        )?;
+        let undecodable_objects = IntGaugeVec::new(
+            Opts::new(
+                "metastore_operator_undecodable_objects",
+                "1 for each object that is skipped.",
+            ),
+            &["kind", "namespace", "name"],
+        )?;
+
+        registry.register(Box::new(watch_healthy.clone()))?;
+        registry.register(Box::new(stalled_reconciles.clone()))?;
+        registry.register(Box::new(undecodable_objects.clone()))?;
         registry.register(Box::new(reconcile_duration.clone()))?;
         registry.register(Box::new(actions.clone()))?;
         registry.register(Box::new(is_leader.clone()))?;
@@ -83,12 +159,54 @@ impl Telemetry {
             archive_behind,
             last_backup,
             expected_targets,
+            watch_healthy,
+            stalled_reconciles,
+            undecodable_objects,
+            watches: Mutex::default(),
+            reconciled_at: Mutex::default(),
             failure_streak: Mutex::new(None),
         })
     }
 
+    /// Starts to track the watches of a controller.
+    pub fn add_watch(&self, kind: &str) -> Arc<Watch> {
+        let unsynced_since = Mutex::new(Some(Instant::now()));
+        let watch =
+            Arc::new(Watch { kind: kind.to_owned(), unsynced_since, errors: Mutex::default() });
+        self.watches.lock().push(watch.clone());
+        watch
+    }
+
+    /// Records whether an object could be decoded. A deleted object counts as decoded.
+    pub fn record_decoding(
+        &self,
+        kind: &str,
+        (namespace, name): &(String, String),
+        is_decoded: bool,
+    ) {
+        let labels = [kind, namespace, name];
+        if is_decoded {
+            // This only fails if the series does not exist.
+            let _ = self.undecodable_objects.remove_label_values(&labels);
+        } else {
+            self.undecodable_objects.with_label_values(&labels).set(1);
+        }
+    }
+
+    /// Expects regular reconciliations of a cluster from now on.
+    pub fn expect_reconciles(&self, cluster: &ClusterName) {
+        self.reconciled_at.lock().entry(cluster.clone()).or_insert_with(Instant::now);
+    }
+
+    pub(crate) fn forget_reconciles(&self, cluster: &ClusterName) {
+        self.reconciled_at.lock().remove(cluster);
+    }
+
     /// Counts a reconciliation.
-    pub fn record_reconcile(&self, duration: Duration, succeeded: bool) {
+    pub fn record_reconcile(&self, cluster: &ClusterName, duration: Duration, succeeded: bool) {
+        if let Some(time) = self.reconciled_at.lock().get_mut(cluster) {
+            *time = Instant::now();
+        }
         self.reconcile_duration
             .with_label_values(&[outcome(succeeded)])
             .observe(duration.as_secs_f64());
@@ -118,8 +236,7 @@ impl Telemetry {
             // The cluster and its backups are stopped on purpose, so no alert should fire.
             return self.remove_cluster(namespace, cluster);
         }
-        let recovery_point =
-            status.backup.as_ref().and_then(|backup| backup.recovery_point.as_ref());
+        let recovery_point = status.backup.as_ref().map(|backup| &backup.recovery_point);
         for (gauge, value) in [
             (&self.archive_behind, Some(has_reason(reasons::HISTORY_BEHIND).into())),
             (&self.last_backup, recovery_point.map(|time| time.0.as_second())),
@@ -130,7 +247,16 @@ impl Telemetry {
                 None => drop(gauge.remove_label_values(&[namespace, cluster])),
             }
         }
-        for condition in &status.conditions {
+        self.record_conditions(namespace, cluster, &status.conditions);
+    }
+
+    pub(crate) fn record_conditions(
+        &self,
+        namespace: &str,
+        cluster: &str,
+        conditions: &[Condition],
+    ) {
+        for condition in conditions {
             let value = match condition.status.as_str() {
                 "True" => 1,
                 "False" => 0,
@@ -152,17 +278,76 @@ impl Telemetry {
         }
     }
 
+    /// A standby exports nothing about objects, because it does not reconcile them.
     pub(crate) fn set_leader(&self, is_leader: bool) {
         self.is_leader.set(i64::from(is_leader));
+        if !is_leader {
+            self.reconciled_at.lock().clear();
+            let gauges = [
+                &self.conditions,
+                &self.archive_behind,
+                &self.last_backup,
+                &self.expected_targets,
+                &self.undecodable_objects,
+            ];
+            gauges.iter().for_each(|gauge| gauge.reset());
+        }
     }
 
-    /// Returns false once reconciliations have failed continuously for `STUCK_AFTER`.
-    pub(crate) fn is_alive(&self) -> bool {
-        self.failure_streak.lock().is_none_or(|(first, latest)| latest - first < STUCK_AFTER)
+    fn stalled_clusters(&self, limit: Duration) -> usize {
+        self.reconciled_at.lock().values().filter(|time| time.elapsed() >= limit).count()
+    }
+
+    /// Returns why the operator is not ready, if it is not.
+    pub fn readiness_problem(&self) -> Option<String> {
+        if let Some(watch) = self.watches.lock().iter().find(|watch| watch.failing_for().is_some())
+        {
+            return Some(format!(
+                "a watch of the {} controller is failing or has not synced",
+                watch.kind
+            ));
+        }
+        let stalled = self.stalled_clusters(STALLED_AFTER);
+        (stalled > 0)
+            .then(|| format!("{stalled} clusters have not been reconciled for five minutes"))
+    }
+
+    /// Returns why the operator needs a restart, if it does. A restart does not help if only some of the
+    /// watched namespaces fail, as after one of them was deleted.
+    pub fn liveness_problem(&self) -> Option<&'static str> {
+        let watches = self.watches.lock();
+        let is_stuck =
+            |watch: &Arc<Watch>| watch.failing_for().is_some_and(|time| time >= STUCK_AFTER);
+        let is_kind_stuck = |watch: &Arc<Watch>| {
+            watches.iter().filter(|other| other.kind == watch.kind).all(is_stuck)
+        };
+
+        if watches.iter().any(is_kind_stuck) {
+            Some("a watch has been failing for ten minutes")
+        } else if self.stalled_clusters(STUCK_AFTER) > 0 {
+            Some("a cluster has not been reconciled for ten minutes")
+        } else if self
+            .failure_streak
+            .lock()
+            .is_some_and(|(first, latest)| latest - first >= STUCK_AFTER)
+        {
+            Some("no successful reconciliation in ten minutes")
+        } else {
+            None
+        }
     }
 
     /// Renders the metrics in the Prometheus text format.
     pub fn text(&self) -> String {
+        let watches = self.watches.lock();
+        for watch in watches.iter() {
+            let mut same_kind = watches.iter().filter(|other| other.kind == watch.kind);
+            let is_healthy = same_kind.all(|other| other.failing_for().is_none());
+            self.watch_healthy.with_label_values(&[&watch.kind]).set(is_healthy.into());
+        }
+        let stalled = self.stalled_clusters(STALLED_AFTER);
+        self.stalled_reconciles.set(i64::try_from(stalled).unwrap_or(i64::MAX));
+
         let text = TextEncoder::new().encode_to_string(&self.registry.gather());
         text.unwrap_or_else(|error| format!("# {error}\n"))
     }

@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, future::BoxFuture};
+use futures::future::BoxFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, ListParams, ObjectMeta, PostParams};
+use kube::core::DeserializeGuard;
 use kube::runtime::controller::Action as Requeue;
 use kube::runtime::{Controller, watcher};
 use kube::{Client, Resource, ResourceExt};
@@ -23,7 +24,8 @@ use metastore_revision_model::prefix_end;
 
 use crate::apply::{Applier, PASSWORD_LENGTH};
 use crate::certificates::secret_object;
-use crate::context::{Context, ReconcileError, error_policy};
+use crate::context::Context;
+use crate::controller;
 use crate::kubernetes::{format_error_chain, scoped_api, secret_string, write_status};
 use crate::member_client::{CallError, MemberClient};
 use crate::random::random_string;
@@ -45,21 +47,14 @@ pub(crate) fn users_controller(
     client: &Client,
     namespace: Option<&str>,
 ) -> BoxFuture<'static, ()> {
-    let api: Api<MetaStoreUser> = scoped_api(client, namespace);
-    Controller::new(api, watcher::Config::default())
-        .shutdown_on_signal()
-        .run(reconcile_user, error_policy, context.clone())
-        .for_each(|_| async {})
-        .boxed()
+    let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default());
+    controller::run(controller, context, namespace, |user, context| {
+        controller::contain(reconcile_user(user, context))
+    })
 }
 
-async fn reconcile_user(
-    user: Arc<MetaStoreUser>,
-    context: Arc<Context>,
-) -> Result<Requeue, ReconcileError> {
-    if context.leadership.is_held() {
-        report_pending(&context, &user).await.map_err(anyhow::Error::from)?;
-    }
+async fn reconcile_user(user: &MetaStoreUser, context: &Context) -> anyhow::Result<Requeue> {
+    report_pending(context, user).await?;
     Ok(Requeue::requeue(WAIT_INTERVAL))
 }
 
@@ -112,8 +107,10 @@ pub async fn sync_users(
     now: Timestamp,
 ) -> anyhow::Result<()> {
     let (namespace, cluster_name, cluster_id) = cluster;
-    let api: Api<MetaStoreUser> = context.api(namespace);
-    let mut users = api.list(&ListParams::default()).await?.items;
+    let api: Api<DeserializeGuard<MetaStoreUser>> = context.api(namespace);
+    let users = api.list(&ListParams::default()).await?.items;
+    let are_all_known = users.iter().all(|user| user.0.is_ok());
+    let mut users: Vec<_> = users.into_iter().filter_map(|user| user.0.ok()).collect();
     users.retain(|user| {
         user.spec.cluster_ref.name == cluster_name && user.metadata.deletion_timestamp.is_none()
     });
@@ -139,6 +136,10 @@ pub async fn sync_users(
         {
             return Err(error);
         }
+    }
+    // An object that cannot be decoded may be the one that names a user.
+    if !are_all_known {
+        return Ok(());
     }
     for role in client.roles().await? {
         let name = role.strip_prefix(USER_ROLE_PREFIX);

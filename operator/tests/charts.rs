@@ -105,11 +105,10 @@ fn charts() -> Vec<(&'static str, Vec<(&'static str, String)>)> {
                     "spec.tls",
                     json(r#"{"client": {"mode": "Required"}, "issuer": {"operatorCA": {}}}"#),
                 ),
+                ("backupStore", json(r#"{"pvc": {"claimName": "backups"}}"#)),
                 (
-                    "backups",
-                    json(
-                        r#"{"nightly": {"schedule": "0 3 * * *", "store": {"pvc": {"claimName": "backups"}}}}"#,
-                    ),
+                    "backups.nightly",
+                    json(r#"{"schedule": "0 3 * * *", "storeRef": {"name": "own"}}"#),
                 ),
                 ("test.image", quoted("registry.example.com/metastore:1.2.3")),
             ],
@@ -411,7 +410,7 @@ metadata: {name: {{ include "metastore-cluster.fullname" . }}}
     assert_eq!(names_of("MetaStoreCluster", &render("shop", values)), ["a", "shop-b"]);
 
     // With the longest release name that Helm accepts, the names still fit the CRDs, and differ.
-    let schedule = json!({"schedule": "0 3 * * *", "store": {"pvc": {"claimName": "backups"}}});
+    let schedule = json!({"schedule": "0 3 * * *", "storeRef": {"name": "own"}});
     let values = json!({"backups": {"one": schedule, "two": schedule}});
     let release = "r".repeat(53);
     let objects = render(&release, json!({"etcd": values, "lockStore": values}));
@@ -421,6 +420,23 @@ metadata: {name: {{ include "metastore-cluster.fullname" . }}}
         assert_eq!(names.len(), count, "{names:?}");
         assert!(names.iter().all(|name| name.len() <= limit), "{names:?}");
     }
+}
+
+#[test]
+#[ignore = "needs external tools"]
+fn a_schedule_uses_the_charts_backup_store_by_default() {
+    let Some(helm) = Helm::find() else {
+        return;
+    };
+    let schedules = json!({"nightly": {"schedule": "0 3 * * *"}});
+    let values = json!({"backupStore": {"s3": {"bucket": "backups"}}, "backups": schedules});
+    let objects = helm.objects("try", "metastore-cluster", &values);
+    let schedule = objects.iter().find(|object| object["kind"] == "MetaStoreBackupSchedule");
+    let store = schedule.unwrap()["spec"]["storeRef"]["name"].as_str().unwrap();
+    assert_eq!(names_of("MetaStoreBackupStore", &objects), [store]);
+
+    let error = helm.render("metastore-cluster", Some(&format!("backups={schedules}")));
+    assert!(error.unwrap_err().contains("backups.nightly has no store"));
 }
 
 #[test]

@@ -30,6 +30,7 @@ Set the usual variables in `extraEnv`. The operator passes them on to the Pods t
 `NO_PROXY` must cover the API server and the names of Services:
 
 ```yaml
+# Helm values
 extraEnv:
   - {name: HTTP_PROXY, value: 'http://proxy.example.com:3128'}
   - {name: HTTPS_PROXY, value: 'http://proxy.example.com:3128'}
@@ -37,15 +38,16 @@ extraEnv:
 ```";
 
 const CLUSTER_NOTES: &str = "\
-Requires the operator. Uninstalling the chart deletes the cluster, and keeps its volumes, unless
-`spec.deletion.policy` is `Delete`. Changing the cluster's name does the same, and creates an empty
-cluster.
+Requires the operator. Uninstalling the chart, or disabling it as a dependency, deletes the cluster,
+and keeps its volumes, unless `spec.deletion.policy` is `Delete`. Changing the cluster's name does
+the same, and creates an empty cluster.
 
 ## As a dependency
 
 An application's chart can bring its own cluster. In its `Chart.yaml`:
 
 ```yaml
+# not a manifest: part of Chart.yaml
 dependencies:
   - name: metastore-cluster
     version: 0.1.0
@@ -54,11 +56,23 @@ dependencies:
     condition: etcd.enabled
 ```
 
-The values below then go under `etcd`, and the release `shop` gets the cluster `shop-etcd`. The
-application's templates find it at:
+Run `helm dependency update`. The values below then go under `etcd`:
+
+```yaml
+# Helm values
+etcd:
+  enabled: true
+  backupStore:
+    s3: {bucket: backups, credentialsSecretRef: {name: s3}}
+  backups:
+    nightly: {schedule: \"0 3 * * *\"}
+```
+
+The release `shop` gets the cluster and the backup store `shop-etcd`, and the schedule
+`shop-etcd-nightly`. Create the Secret yourself. The application's templates find the cluster at:
 
 ```
-{{ include \"metastore-cluster.fullname\" .Subcharts.etcd }}:2379
+{{ if .Values.etcd.enabled }}{{ include \"metastore-cluster.fullname\" .Subcharts.etcd }}:2379{{ end }}
 ```
 
 The operator's chart can be a dependency too, but not of the same release: Helm cannot create a

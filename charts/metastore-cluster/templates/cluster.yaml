@@ -13,7 +13,20 @@ metadata:
   annotations: {{- toYaml . | nindent 4 }}
   {{- end }}
 spec: {{- toYaml .Values.spec | nindent 2 }}
+{{- with .Values.backupStore }}
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata:
+  name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
+  labels: {{- include "metastore-cluster.labels" $ | nindent 4 }}
+spec: {{- toYaml . | nindent 2 }}
+{{- end }}
 {{- range $schedule, $spec := .Values.backups }}
+{{- if not (or $spec.storeRef $.Values.backupStore) }}
+{{- fail (printf "backups.%s has no store: set backupStore, or backups.%s.storeRef" $schedule $schedule) }}
+{{- end }}
 ---
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
@@ -24,5 +37,9 @@ metadata:
 spec:
   clusterRef:
     name: {{ $name }}
+  {{- if not $spec.storeRef }}
+  storeRef:
+    name: {{ $name }}
+  {{- end }}
   {{- toYaml $spec | nindent 2 }}
 {{- end }}

@@ -18,6 +18,34 @@ groups:
         annotations:
           summary: 'The MetaStore operator keeps failing to reconcile.'
           runbook: docs/runbooks.md#the-operator-is-not-reconciling
+      # These two fire before the liveness probe restarts the operator, which resets their metrics.
+      - alert: MetaStoreOperatorWatchFailing
+        expr: |
+          min by (namespace, kind) (
+            metastore_operator_watch_healthy and on (namespace, instance) metastore_operator_leader == 1
+          ) == 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'The MetaStore operator cannot watch {{ $labels.kind }} objects, so it misses their changes.'
+          runbook: docs/runbooks.md#the-operator-cannot-watch
+      - alert: MetaStoreOperatorStalled
+        expr: 'max by (namespace) (metastore_operator_stalled_reconciles) > 0'
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Clusters that the MetaStore operator has stopped reconciling: {{ $value }}.'
+          runbook: docs/runbooks.md#the-operator-is-stalled
+      - alert: MetaStoreOperatorUndecodableObject
+        expr: 'max by (kind, namespace, name) (metastore_operator_undecodable_objects) > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: 'The MetaStore operator cannot decode the {{ $labels.kind }} {{ $labels.namespace }}/{{ $labels.name }}, and skips it.'
+          runbook: docs/runbooks.md#an-object-cannot-be-decoded
   - name: metastore-clusters
     rules:
       # There is no `up` series for a Pod without an IP, or for one whose PodMonitor is not selected.

@@ -70,7 +70,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
   verbs: [patch]
 # The OwnerReferencesPermissionEnforcement admission plugin requires this for setting owner references.
 - apiGroups: [metastore.io]
-  resources: [metastoreclusters/finalizers, metastorebackups/finalizers, metastoretasks/finalizers]
+  resources: [metastoreclusters/finalizers, metastorebackups/finalizers, metastorebackupschedules/finalizers, metastoretasks/finalizers]
   verbs: [update]
 - apiGroups: [apps]
   resources: [statefulsets]

@@ -51,7 +51,7 @@ impl Applier<'_> {
         {
             apply(client, &claim(self.cluster, name)).await?;
         }
-        let set = stateful_set(self.cluster, name, phase.into(), 1, restore)?;
+        let set = stateful_set(self.cluster, name, phase.into(), 1, restore);
         apply(client, &set).await?;
         Ok(())
     }
@@ -107,7 +107,7 @@ impl Applier<'_> {
             .await?;
         }
         let replicas = member.desired_replicas;
-        let set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore)?;
+        let set = stateful_set(self.cluster, name, member.phase.into(), replicas, restore);
         apply(client, &set).await?;
         Ok(())
     }
@@ -119,7 +119,7 @@ impl Applier<'_> {
         // reverts that config only for members in the Recovering phase.
         self.annotate(name, string_map([(names::PHASE_ANNOTATION, phase)])).await?;
         apply(client, &config_map(self.cluster, name, &MemberStart::ForceNewCluster)).await?;
-        let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
+        let mut set = stateful_set(self.cluster, name, phase, 1, None);
         // Use a special template hash, so that the member restarts now, and again later without `force-new-cluster`.
         set_template_hash(&mut set, FORCE_NEW_CLUSTER_HASH);
         apply(client, &set).await?;
@@ -131,7 +131,7 @@ impl Applier<'_> {
         let start = MemberStart::ResetRootPassword;
         apply(client, &config_map(self.cluster, name, &start)).await?;
         let phase = MemberPhase::Running.into();
-        let mut set = stateful_set(self.cluster, name, phase, 1, None)?;
+        let mut set = stateful_set(self.cluster, name, phase, 1, None);
         mount_root_password(self.cluster, &mut set);
         let version = &self.observed.observation.root_secret_version;
         set_template_hash(&mut set, &format!("{PASSWORD_RESET_TEMPLATE_PREFIX}{version}"));

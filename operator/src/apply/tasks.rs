@@ -7,10 +7,10 @@ use futures::future::try_join_all;
 use k8s_openapi::api::batch::v1::Job;
 use kube::ResourceExt;
 use metastore_operator_api::{
-    BackupSpec, JobPhase, MetaStoreBackup, MetaStoreTask, RestoreSource, names,
+    BackupSpec, JobPhase, LocalReference, MetaStoreBackup, MetaStoreTask, RestoreSource, names,
 };
 use metastore_operator_core::{
-    TaskStep, task_failure_record, task_start_record, task_status_after,
+    TaskStep, task_start_record, task_status_after, task_success_record,
 };
 use metastore_operator_resources::{JobBuilder, JobOwner, string_map};
 
@@ -123,7 +123,7 @@ impl Applier<'_> {
             | TaskStep::Finish { .. } => {}
         }
         let status = task_status_after(&task, step, result, &self.observed.observation, self.now);
-        if let Some(record) = task_failure_record(&task, step, status.phase, self.persisted()?) {
+        if let Some(record) = task_success_record(&task, step, status.phase, self.persisted()?) {
             self.update_state(&record).await?;
         }
         write_status(&api, name, &status).await?;
@@ -148,7 +148,7 @@ impl Applier<'_> {
     async fn start_test_restore(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let source = self.restore_source()?;
         let name = test_restore_job_name(self.cluster.name, &uid_of(task));
-        self.start_job(task, |builder| builder.verify(&name, source)).await
+        self.start_job(task, |builder| builder.for_artifact(&name, "test-restore", source)).await
     }
 
     async fn start_undo(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
@@ -185,13 +185,26 @@ impl Applier<'_> {
 
     async fn start_safety_backup(&self, task: &MetaStoreTask) -> anyhow::Result<()> {
         let name = safety_backup_name(self.cluster.name, &uid_of(task));
-        let store = self.restore_source()?.store.clone();
-        let spec = BackupSpec { cluster_ref: task.spec.cluster_ref.clone(), store, verify: false };
+        let store_ref = self.restore_store_ref(task).await?;
+        let spec =
+            BackupSpec { cluster_ref: task.spec.cluster_ref.clone(), store_ref, verify: false };
         let mut object = MetaStoreBackup::new(&name, spec);
         object.metadata.namespace = task.namespace();
         object.metadata.labels = Some(string_map([(names::CLUSTER_LABEL, self.cluster.name)]));
         apply(&self.context.client, &object).await?;
         Ok(())
+    }
+
+    /// Returns the backup store that a task restores from.
+    async fn restore_store_ref(&self, task: &MetaStoreTask) -> anyhow::Result<LocalReference> {
+        let request = task.spec.restore_in_place.as_ref();
+        match request.map(|request| (&request.source, &request.backup_ref)) {
+            Some((Some(source), _)) => Ok(source.store_ref.clone()),
+            Some((None, Some(backup))) => {
+                Ok(self.api::<MetaStoreBackup>().get(&backup.name).await?.spec.store_ref)
+            }
+            _ => bail!("the task names no backup"),
+        }
     }
 
     fn newest_revision(&self) -> i64 {

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
@@ -14,16 +15,21 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::DeserializeGuard;
 use kube::{Client, Config, Resource, ResourceExt};
 use metastore_client::{Credentials, DialOptions};
 use metastore_network::tls::{ClientTls, TlsSettings};
-use metastore_operator::{format_error_chain, manager, table};
+use metastore_object_stores::Location;
+use metastore_operator::{backup_store, format_error_chain, manager, table};
 use metastore_operator_api::{
-    BackupSpec, BackupStore, ClusterSpec, CompactTask, DefragTask, DurationText, JobPhase,
-    LocalReference, MetaStoreBackup, MetaStoreCluster, MetaStoreTask, MetaStoreUser,
-    MoveLeaderTask, PvcStore, RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask, TaskSpec,
-    TaskStatus, UndoStatus, UndoTask, VerifyConsistencyTask, names,
+    BackupSpec, ClusterSpec, ClusterStatus, CompactTask, DefragTask, DurationText, JobPhase,
+    LocalReference, MetaStoreBackup, MetaStoreBackupStore, MetaStoreCluster, MetaStoreTask,
+    MetaStoreUser, MoveLeaderTask, Phase, RecoverQuorumTask, ReplaceMemberTask, RestoreInPlaceTask,
+    RestoreSourceSpec, TaskSpec, TaskStatus, UndoStatus, UndoTask, VerifyConsistencyTask,
+    conditions, names,
 };
+use metastore_operator_core::restore_settings;
+use object_store::ObjectStore;
 use serde::de::DeserializeOwned;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
@@ -38,6 +44,15 @@ const FIELD_MANAGER: &str = "kubectl-metastore";
 const OPERATOR_LABEL: &str = "app.kubernetes.io/name=metastore-operator";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
+/// The keys of a credentials Secret that are used on this machine. Others could name local files.
+const CREDENTIAL_KEYS: [&str; 6] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "GOOGLE_SERVICE_ACCOUNT_KEY",
+    "AZURE_STORAGE_ACCOUNT_KEY",
+    "AZURE_STORAGE_SAS_KEY",
+];
 /// Exit status of an undo that omits some of the selected keys. Matches `metastore-history`.
 const EXIT_INCOMPLETE: u8 = 3;
 
@@ -121,38 +136,30 @@ enum Verb {
         #[arg(long)]
         local: bool,
     },
-    /// Back up a cluster to a volume now.
+    /// Back up a cluster now. No retention policy deletes this backup.
     Backup {
         /// The cluster.
         cluster: String,
-        /// The PersistentVolumeClaim to store the backup in.
+        /// The MetaStoreBackupStore to keep the backup in.
         #[arg(long)]
-        claim: String,
+        store: String,
         /// Wait until the backup is verified.
         #[arg(long)]
         wait: bool,
     },
-    /// Restore a backup, either in place or into a new cluster. A new cluster inherits the settings of the original if
-    /// that still exists.
-    Restore {
-        /// The backup.
-        backup: String,
-        /// Name of the new cluster.
-        #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
-        to: Option<String>,
-        /// Restore into the original cluster, keeping its name, Service and password. Later writes are lost.
+    /// List the backups in a bucket, oldest first. Needs no cluster, but this machine must reach the bucket.
+    Backups {
+        /// The MetaStoreBackupStore.
+        store: String,
+        /// List only the backups of this cluster, as NAMESPACE/NAME.
         #[arg(long)]
-        in_place: bool,
-        /// With --in-place: the cluster ID, as shown by `status`. Default: prompt for it.
-        #[arg(long, requires = "in_place")]
-        accept_data_loss: Option<String>,
-        /// With --in-place: do not back up the current data first.
-        #[arg(long, requires = "in_place")]
-        no_safety_backup: bool,
-        /// Wait until the cluster is ready.
+        cluster: Option<String>,
+        /// The URL at which this machine reaches the bucket. Default: the store's endpoint.
         #[arg(long)]
-        wait: bool,
+        endpoint: Option<String>,
     },
+    /// Restore a backup, either in place or into a new cluster.
+    Restore(Restore),
     /// List recent deletions and bulk edits, newest first. Without spec.history, metastore-history must be in your PATH.
     Incidents {
         /// The cluster.
@@ -254,6 +261,37 @@ enum Verb {
         #[command(flatten)]
         options: TaskOptions,
     },
+}
+
+#[derive(Args)]
+struct Restore {
+    /// The MetaStoreBackup or, with --store, an artifact as `backups` prints it.
+    backup: String,
+    /// The MetaStoreBackupStore that has the artifact. Use this if the MetaStoreBackup is lost.
+    #[arg(long, conflicts_with = "in_place")]
+    store: Option<String>,
+    /// With --store: the URL at which this machine reaches the bucket. Default: the store's endpoint.
+    #[arg(long, requires = "store")]
+    endpoint: Option<String>,
+    /// Name of the new cluster. It gets the settings of the original, or with --store its size, TLS,
+    /// authentication and network policy.
+    #[arg(long, required_unless_present = "in_place", conflicts_with = "in_place")]
+    to: Option<String>,
+    /// With --to: changes to the spec, as in kubectl patch --type=merge: `{"replicas": 5}`.
+    #[arg(long, requires = "to")]
+    spec: Option<String>,
+    /// Restore into the original cluster, keeping its name, Service and password. Later writes are lost.
+    #[arg(long)]
+    in_place: bool,
+    /// With --in-place: the cluster ID, as shown by `status`. Default: prompt for it.
+    #[arg(long, requires = "in_place")]
+    accept_data_loss: Option<String>,
+    /// With --in-place: do not back up the current data first.
+    #[arg(long, requires = "in_place")]
+    no_safety_backup: bool,
+    /// Wait until the cluster is ready.
+    #[arg(long)]
+    wait: bool,
 }
 
 #[derive(Args)]
@@ -368,11 +406,14 @@ async fn run(arguments: Arguments) -> anyhow::Result<ExitCode> {
         Verb::Plan { cluster, spec, operator_namespace, local } => {
             return plugin.plan(&cluster, spec.as_deref(), operator_namespace, local).await;
         }
-        Verb::Backup { cluster, claim, wait } => plugin.backup(&cluster, &claim, wait).await?,
-        Verb::Restore { backup, to: Some(to), wait, .. } => {
-            plugin.restore(&backup, &to, wait).await?
+        Verb::Backup { cluster, store, wait } => plugin.backup(&cluster, &store, wait).await?,
+        Verb::Backups { store, cluster, endpoint } => {
+            return plugin.list_backups(&store, cluster, endpoint.as_deref()).await;
         }
-        Verb::Restore { backup, accept_data_loss, no_safety_backup, .. } => {
+        Verb::Restore(ref options @ Restore { to: Some(ref to), .. }) => {
+            plugin.restore(options, to).await?
+        }
+        Verb::Restore(Restore { backup, accept_data_loss, no_safety_backup, .. }) => {
             plugin.restore_in_place(&backup, accept_data_loss, !no_safety_backup).await?;
         }
         Verb::Undo(undo) => return plugin.undo(*undo).await,
@@ -463,7 +504,8 @@ impl Plugin {
     }
 
     async fn list(&self, all_namespaces: bool) -> anyhow::Result<()> {
-        let api = if all_namespaces { Api::all(self.client.clone()) } else { self.clusters() };
+        let api: Api<DeserializeGuard<MetaStoreCluster>> =
+            if all_namespaces { Api::all(self.client.clone()) } else { self.api() };
         let clusters = api.list(&ListParams::default()).await?.items;
         if clusters.is_empty() {
             let scope = if all_namespaces { "any namespace" } else { &self.namespace };
@@ -472,7 +514,13 @@ impl Plugin {
         }
         let rows = clusters.into_iter().map(|cluster| {
             let (namespace, name) = (or_unknown(cluster.namespace()), cluster.name_any());
-            let status = cluster.status.unwrap_or_default();
+            let status = match cluster.0 {
+                Ok(cluster) => cluster.status.unwrap_or_default(),
+                Err(error) => {
+                    eprintln!("warning: cannot decode {namespace}/{name}: {error}");
+                    ClusterStatus { phase: Phase::Rejected, ..ClusterStatus::default() }
+                }
+            };
             [
                 namespace,
                 name,
@@ -671,13 +719,13 @@ impl Plugin {
         self.exec_in_container(pod, names::HISTORY, args.iter().map(String::as_str))
     }
 
-    async fn backup(&self, cluster: &str, claim: &str, wait: bool) -> anyhow::Result<()> {
+    async fn backup(&self, cluster: &str, store: &str, wait: bool) -> anyhow::Result<()> {
+        self.cluster(cluster).await?;
+        self.get::<MetaStoreBackupStore>(store).await?;
+
         let spec = BackupSpec {
             cluster_ref: LocalReference { name: cluster.to_owned() },
-            store: BackupStore {
-                pvc: Some(PvcStore { claim_name: claim.to_owned(), prefix: String::new() }),
-                ..BackupStore::default()
-            },
+            store_ref: LocalReference { name: store.to_owned() },
             verify: true,
         };
         let mut object = MetaStoreBackup::new("", spec);
@@ -691,31 +739,184 @@ impl Plugin {
         }
         loop {
             let status = api.get(&name).await?.status.unwrap_or_default();
-            let message = status.conditions.iter().find(|c| c.type_ == "Ready");
-            let message = message.map_or_else(String::new, |condition| condition.message.clone());
+            let message = |kind: &str| {
+                let condition = status.conditions.iter().find(|condition| condition.type_ == kind);
+                condition.map_or("", |condition| &condition.message)
+            };
             match status.phase {
                 JobPhase::Pending | JobPhase::Running | JobPhase::Verifying => {}
-                JobPhase::Succeeded => {
-                    println!("Succeeded: {message}");
+                JobPhase::Succeeded if status.has_condition(conditions::VERIFIED, "True") => {
+                    println!(
+                        "Succeeded: {}, and {}",
+                        message(conditions::COMPLETE),
+                        message(conditions::VERIFIED)
+                    );
                     return Ok(());
                 }
-                JobPhase::Failed | JobPhase::Rejected => bail!("{:?}: {message}", status.phase),
+                JobPhase::Succeeded => bail!(
+                    "the backup is stored, but not verified: {}",
+                    message(conditions::VERIFIED)
+                ),
+                JobPhase::Failed | JobPhase::Rejected => {
+                    bail!("{:?}: {}", status.phase, message(conditions::READY))
+                }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn restore(&self, backup: &str, to: &str, wait: bool) -> anyhow::Result<()> {
-        let backup_object: MetaStoreBackup = self.get(backup).await?;
-        let original = &backup_object.spec.cluster_ref.name;
+    /// Connects to the bucket of a MetaStoreBackupStore from this machine.
+    async fn open_store(
+        &self,
+        name: &str,
+        endpoint: Option<&str>,
+    ) -> anyhow::Result<Arc<dyn ObjectStore>> {
+        let store = self.get::<MetaStoreBackupStore>(name).await?.spec;
+        if store.pvc.is_some() {
+            bail!(
+                "{name} is a volume, which only Pods can read: see `kubectl get metastorebackups`, \
+                   or restore its newest backup with bootstrap.restore.latestOrEmpty"
+            );
+        }
+
+        let secret: Secret = match store.credentials_secret() {
+            Some(name) => self.get(name).await?,
+            None => Secret::default(),
+        };
+        let credential =
+            |key| Some((key, std::str::from_utf8(&secret.data.as_ref()?.get(key)?.0).ok()?));
+        let credentials: Vec<_> = CREDENTIAL_KEYS.into_iter().filter_map(credential).collect();
+        let ca_bundle = match store.ca_secret() {
+            Some(name) => secret_value(&self.get(name).await?, "ca.crt")?,
+            None => Vec::new(),
+        };
+
+        let location = backup_store::location(&store, "")?;
+        let endpoint = endpoint.unwrap_or(location.endpoint);
+        Location { endpoint, ca_bundle: &ca_bundle, credentials: &credentials, ..location }.open()
+    }
+
+    /// Prints the backups in a bucket. Exits with 1 if some manifests are unreadable.
+    async fn list_backups(
+        &self,
+        name: &str,
+        cluster: Option<String>,
+        endpoint: Option<&str>,
+    ) -> anyhow::Result<ExitCode> {
+        let store = self.open_store(name, endpoint).await?;
+        let clusters = match cluster {
+            Some(cluster) => vec![cluster],
+            None => backup_store::list_clusters(&*store).await?,
+        };
+
+        let (mut backups, mut code) = (Vec::new(), ExitCode::SUCCESS);
+        for cluster in clusters {
+            for backup in backup_store::list_backups(&*store, &cluster).await? {
+                match backup {
+                    Ok(backup) => backups.push(backup),
+                    Err(error) => {
+                        eprintln!("error: {}", format_error_chain(&error));
+                        code = ExitCode::FAILURE;
+                    }
+                }
+            }
+        }
+        if backups.is_empty() {
+            eprintln!("No backup found in {name}. Check its bucket and prefix.");
+            return Ok(code);
+        }
+
+        backups.sort_by_key(|backup| backup.taken_at);
+        let rows = backups.into_iter().map(|backup| {
+            let manifest = backup.manifest;
+            [
+                backup.artifact,
+                format!("{:.0}", backup.taken_at),
+                manifest.report.revision.to_string(),
+                manifest.report.size_bytes.to_string(),
+                manifest.is_verified.to_string(),
+                manifest.origin.schedule.unwrap_or_else(|| "<none>".to_owned()),
+            ]
+        });
+        print!(
+            "{}",
+            table::format(["ARTIFACT", "TAKEN", "REVISION", "BYTES", "VERIFIED", "SCHEDULE"], rows)
+        );
+        Ok(code)
+    }
+
+    /// Returns the spec of the cluster that a MetaStoreBackup is from, if that still exists.
+    async fn original_spec(&self, backup: &MetaStoreBackup) -> anyhow::Result<Option<ClusterSpec>> {
+        let original = &backup.spec.cluster_ref.name;
         let source = self.clusters().get_opt(original).await?;
+
         // Prefer the last good spec, since members may be unable to start with the latest one.
         let identity = self.api::<ConfigMap>().get_opt(&names::identity(original)).await?;
         let good_spec = identity.and_then(|identity| identity.data?.remove("goodSpec"));
         let good_spec = good_spec.and_then(|text| serde_json::from_str(&text).ok());
-        // Deserializing applies the CRD's defaults, unlike `Default`.
-        let defaults: ClusterSpec = serde_json::from_str("{}")?;
-        let spec = good_spec.or(source.map(|source| source.spec)).unwrap_or(defaults);
+        Ok(good_spec.or(source.map(|source| source.spec)))
+    }
+
+    /// Returns the name of the cluster that a backup is from, and the settings in its manifest.
+    async fn recorded_spec(
+        &self,
+        store: &str,
+        artifact: &str,
+        endpoint: Option<&str>,
+    ) -> anyhow::Result<(String, ClusterSpec)> {
+        let bucket = self.open_store(store, endpoint).await?;
+        let manifest = backup_store::read_manifest(&*bucket, artifact).await?;
+        let manifest = manifest.with_context(|| {
+            format!("there is no backup {artifact}: see `kubectl metastore backups {store}`")
+        })?;
+        let spec: ClusterSpec = serde_json::from_value(manifest.origin.settings).context(
+            "the manifest has no usable settings: create the cluster with bootstrap.restore.source",
+        )?;
+
+        // Whoever can write to the bucket must not get to choose the image or the Pod's Secrets.
+        Ok((manifest.report.cluster, serde_json::from_value(restore_settings(&spec))?))
+    }
+
+    /// Returns the name of the cluster that a backup is from, and the spec of its copy.
+    async fn restored_spec(&self, options: &Restore) -> anyhow::Result<(String, ClusterSpec)> {
+        if let Some(store) = &options.store {
+            let (original, spec) =
+                self.recorded_spec(store, &options.backup, options.endpoint.as_deref()).await?;
+            let store_ref = LocalReference { name: store.clone() };
+            let source = RestoreSourceSpec {
+                store_ref,
+                artifact: Some(options.backup.clone()),
+                history: None,
+                at: None,
+            };
+            return Ok((original, spec.restored_from(None, Some(source))));
+        }
+
+        let backup: MetaStoreBackup = self.get(&options.backup).await?;
+        let spec = match self.original_spec(&backup).await? {
+            Some(spec) => spec,
+            None => {
+                let artifact = backup.status.and_then(|status| status.artifact).unwrap_or_default();
+                match self.recorded_spec(&backup.spec.store_ref.name, &artifact, None).await {
+                    Ok((_, spec)) => spec,
+                    // Deserializing applies the CRD's defaults, unlike `Default`.
+                    Err(_) if options.spec.is_some() => serde_json::from_str("{}")?,
+                    Err(error) => {
+                        return Err(error.context(
+"the original cluster is gone, and its settings cannot be read. Pass \
+                             them with --spec: the defaults have no client TLS and no authentication",
+));
+                    }
+                }
+            }
+        };
+        let backup_ref = Some(LocalReference { name: options.backup.clone() });
+        Ok((backup.spec.cluster_ref.name, spec.restored_from(backup_ref, None)))
+    }
+
+    async fn restore(&self, options: &Restore, to: &str) -> anyhow::Result<()> {
+        let (original, spec) = self.restored_spec(options).await?;
+
         // Only warn, because the user may have issued the certificates for both clusters.
         if to != original.as_str()
             && spec.tls.issuer.as_ref().is_some_and(|issuer| issuer.secrets.is_some())
@@ -727,10 +928,20 @@ impl Plugin {
                 self.namespace
             );
         }
-        let object = MetaStoreCluster::new(to, spec.restored_from(backup));
+        let mut object = serde_json::to_value(MetaStoreCluster::new(to, spec))?;
+        if let Some(change) = &options.spec {
+            let change = serde_json::from_str(change).context("--spec is not valid JSON")?;
+            json_patch::merge(&mut object["spec"], &change);
+        }
+
+        // Decoding would drop a misspelt field of the change, so let the API server check it first.
+        let check = PatchParams::apply(FIELD_MANAGER).force().dry_run();
+        self.clusters().patch(to, &check, &Patch::Apply(&object)).await?;
+        let object = serde_json::from_value(object)?;
         let cluster = self.clusters().create(&PostParams::default(), &object).await?;
         println!("metastorecluster/{to} created");
-        if wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
+        eprintln!("Note: {to} is backed up only if a MetaStoreBackupSchedule names it.");
+        if options.wait { self.wait_for_rollout(&cluster).await } else { Ok(()) }
     }
 
     /// Annotates the Pod template, like `kubectl rollout restart`, so that all the usual rollout rules apply.

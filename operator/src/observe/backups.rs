@@ -1,44 +1,58 @@
 //! Observes a cluster's backups, and resolves the backup that it bootstraps from.
 
+use std::collections::BTreeSet;
+
 use jiff::Timestamp;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::ResourceExt;
-use kube::api::Api;
+use kube::api::{Api, ListParams};
+use kube::core::DeserializeGuard;
+use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule, RestoreSource, conditions,
-    names,
+    BackupSummary, JobPhase, LocalReference, MetaStoreBackup, MetaStoreBackupSchedule,
+    RestoreSource, RestoreSourceSpec, names,
 };
 use metastore_operator_core::schedule::Schedule;
-use metastore_operator_core::{BackupUnavailable, BackupsObservation};
+use metastore_operator_core::{BackupUnavailable, BackupsObservation, PersistedState};
 use metastore_operator_resources::{Cluster, SeedRestore};
 
 use crate::context::Context;
-use crate::kubernetes::list_if_crd_exists;
+use crate::kubernetes::list_decodable;
 
 pub(crate) async fn observe(
     context: &Context,
     cluster: &Cluster<'_>,
+    persisted: Option<&PersistedState>,
     now: Timestamp,
 ) -> kube::Result<BackupsObservation> {
-    let schedules: Api<MetaStoreBackupSchedule> = context.api(cluster.namespace);
-    let backups: Api<MetaStoreBackup> = context.api(cluster.namespace);
-    let schedules: Vec<_> = list_if_crd_exists(&schedules)
-        .await?
-        .into_iter()
-        .filter(|s| s.spec.cluster_ref.name == cluster.name && !s.spec.suspend)
-        .collect();
-    let backups = list_if_crd_exists(&backups)
-        .await?
-        .into_iter()
-        .filter(|backup| backup.spec.cluster_ref.name == cluster.name)
-        .collect();
-    Ok(summarize(backups, &schedules, now))
+    let (namespace, all) = (cluster.namespace, ListParams::default());
+    let mut schedules =
+        list_decodable::<MetaStoreBackupSchedule>(&context.api(namespace), &all).await?;
+    schedules.retain(|schedule| schedule.spec.cluster_ref.name == cluster.name);
+    let mut backups = list_decodable::<MetaStoreBackup>(&context.api(namespace), &all).await?;
+    backups.retain(|backup| backup.spec.cluster_ref.name == cluster.name);
+
+    let cluster_id =
+        persisted.and_then(|persisted| persisted.cluster_id).map(|id| format!("{id:x}"));
+    let mut observed = summarize(backups, &schedules, cluster_id.as_deref(), now);
+
+    let active = schedules.iter().filter(|schedule| !schedule.spec.suspend);
+    let stores: BTreeSet<_> = active.map(|schedule| &schedule.spec.store_ref.name).collect();
+    for name in stores {
+        if context.backup_store(namespace, name).await?.is_none() {
+            let message = BackupUnavailable::StoreNotFound(name.clone()).to_string();
+            observed.schedule_problem = Some((reasons::STORE_NOT_FOUND, message));
+        }
+    }
+    Ok(observed)
 }
 
-/// Summarizes a cluster's backups. A schedule's failure is reported until that same schedule succeeds, since other
-/// schedules may use other backup stores.
+/// Summarizes the backups of the cluster with this ID. A schedule's failure is reported until that same
+/// schedule succeeds, since other schedules may use other backup stores.
 pub fn summarize(
     mut backups: Vec<MetaStoreBackup>,
     schedules: &[MetaStoreBackupSchedule],
+    cluster_id: Option<&str>,
     now: Timestamp,
 ) -> BackupsObservation {
     // Prefer the start time in the status: restoring a namespace, as Velero does, resets the creation timestamps.
@@ -46,55 +60,127 @@ pub fn summarize(
         let started_at = backup.status.as_ref().and_then(|status| status.started_at.clone());
         started_at.or_else(|| backup.creation_timestamp()).map(|time| time.0)
     });
-    let mut observed = summarize_sorted(backups.iter(), now);
-    observed.has_schedule = !schedules.is_empty();
-    for schedule in schedules {
+    let all = Outcomes::of(backups.iter(), cluster_id, now);
+    let revisions = backups.iter().filter_map(|backup| backup.status.as_ref()?.revision);
+    let mut observed = BackupsObservation {
+        has_schedule: !schedules.is_empty(),
+        last_revision: revisions.max().unwrap_or(0),
+        last_verified: all.last_verified,
+        last_failed: all.last_failed,
+        verification_failed: all.verification_failed,
+        ..BackupsObservation::default()
+    };
+
+    // Backups must not stop unnoticed because their schedule was deleted.
+    if schedules.is_empty() {
+        let last = backups
+            .iter()
+            .rfind(|backup| backup.annotations().contains_key(names::ABANDONED_AT_ANNOTATION));
+        let last = last.filter(|backup| backup.labels().contains_key(names::SCHEDULE_LABEL));
+        observed.next_due = last.and_then(|backup| {
+            backup.annotations().get(names::ABANDONED_AT_ANNOTATION)?.parse().ok()
+        });
+    }
+
+    // If all schedules are suspended, their backups are missing.
+    let are_all_suspended = schedules.iter().all(|schedule| schedule.spec.suspend);
+    for schedule in schedules.iter().filter(|schedule| are_all_suspended || !schedule.spec.suspend)
+    {
         let name = schedule.name_any();
-        // A manual backup is treated as part of every schedule.
+        // A manual backup is treated as part of every schedule with the same store.
         let counts_for_schedule = |backup: &&MetaStoreBackup| {
             let label = backup.labels().get(names::SCHEDULE_LABEL);
-            label.is_none_or(|label| *label == name)
+            label.map_or(backup.spec.store_ref == schedule.spec.store_ref, |label| *label == name)
         };
-        let summary = summarize_sorted(backups.iter().filter(counts_for_schedule), now);
-        observed.last_failed = observed.last_failed.or(summary.last_failed);
-        observed.verification_failed = observed.verification_failed.or(summary.verification_failed);
-        let last = summary.last_complete.map(|(_, _, taken_at)| taken_at);
-        let since = last.max(schedule.creation_timestamp().map(|time| time.0));
-        let cron_schedule = Schedule::parse(&schedule.spec.schedule, &schedule.spec.time_zone);
-        let due = since.and_then(|since| cron_schedule.ok()?.next_after(since));
-        observed.next_due = observed.next_due.into_iter().chain(due).min();
+        let outcomes = Outcomes::of(backups.iter().filter(counts_for_schedule), cluster_id, now);
+        add_schedule(&mut observed, schedule, outcomes);
     }
     observed
 }
 
-/// Summarizes backups, which must be sorted oldest first.
-fn summarize_sorted<'a>(
-    backups: impl Iterator<Item = &'a MetaStoreBackup>,
-    now: Timestamp,
-) -> BackupsObservation {
-    let mut observed = BackupsObservation::default();
-    for backup in backups {
-        let Some(status) = &backup.status else {
-            continue;
-        };
-        if status.has_condition(conditions::COMPLETE, "True") {
+fn add_schedule(
+    observed: &mut BackupsObservation,
+    schedule: &MetaStoreBackupSchedule,
+    outcomes: Outcomes,
+) {
+    observed.last_failed = observed.last_failed.take().or(outcomes.last_failed);
+    observed.verification_failed =
+        observed.verification_failed.take().or(outcomes.verification_failed);
+
+    let spec = &schedule.spec;
+    let cron_schedule = match Schedule::parse(&spec.schedule, &spec.time_zone) {
+        Ok(cron_schedule) => cron_schedule,
+        Err(error) => {
+            let message = format!("see the schedule {}: {error}", schedule.name_any());
+            observed.schedule_problem = Some((reasons::INVALID_SCHEDULE, message));
+            return;
+        }
+    };
+
+    let last = if spec.verify { outcomes.verified_at } else { outcomes.succeeded_at };
+    let since = last.max(schedule.creation_timestamp().map(|time| time.0));
+    let due = since.and_then(|since| cron_schedule.next_after(since));
+    observed.next_due = observed.next_due.into_iter().chain(due).min();
+
+    // A schedule without verification does not make the verified backup of another one stale.
+    let verified_at = observed.last_verified.as_ref().map(|backup| backup.recovery_point.0);
+    let until = verified_at.and_then(|time| cron_schedule.next_after(time));
+    observed.last_verified_until = observed.last_verified_until.max(until);
+}
+
+/// What a sequence of backups has achieved.
+#[derive(Default)]
+struct Outcomes {
+    succeeded_at: Option<Timestamp>,
+    verified_at: Option<Timestamp>,
+    /// Only a backup of the running cluster protects its data.
+    last_verified: Option<BackupSummary>,
+    last_failed: Option<String>,
+    verification_failed: Option<String>,
+}
+
+impl Outcomes {
+    /// `backups` must be sorted oldest first.
+    fn of<'a>(
+        backups: impl Iterator<Item = &'a MetaStoreBackup>,
+        cluster_id: Option<&str>,
+        now: Timestamp,
+    ) -> Self {
+        let mut outcomes = Self::default();
+        for backup in backups {
+            let Some(status) = &backup.status else { continue };
+            let is_expired = backup
+                .annotations()
+                .get(names::EXPIRED_ANNOTATION)
+                .is_some_and(|value| value == "true");
             let taken_at = status.finished_at.as_ref().map_or(now, |time| time.0);
-            observed.last_complete =
-                Some((backup.name_any(), status.revision.unwrap_or(0), taken_at));
-            observed.last_failed = None;
-            observed.verification_failed = None;
-        } else if status.phase == JobPhase::Failed {
-            observed.last_failed = Some(backup.name_any());
+
+            match status.phase {
+                _ if is_expired || status.unconfirmed => continue,
+                JobPhase::Succeeded => {
+                    outcomes.succeeded_at = Some(taken_at);
+                    (outcomes.last_failed, outcomes.verification_failed) = (None, None);
+                }
+                JobPhase::Failed if status.has_condition(conditions::VERIFIED, "False") => {
+                    outcomes.verification_failed = Some(backup.name_any())
+                }
+                JobPhase::Failed => outcomes.last_failed = Some(backup.name_any()),
+                _ => continue,
+            }
+
+            if status.has_condition(conditions::VERIFIED, "True") {
+                outcomes.verified_at = Some(taken_at);
+                if status.cluster_id.as_deref() == cluster_id {
+                    outcomes.last_verified = Some(BackupSummary {
+                        last_verified: backup.name_any(),
+                        revision: status.revision.unwrap_or(0),
+                        recovery_point: Time(taken_at),
+                    });
+                }
+            }
         }
-        if status.has_condition(conditions::VERIFIED, "True") {
-            observed.last_verified = Some(backup.name_any());
-        } else if status.has_condition(conditions::VERIFIED, "False")
-            && status.phase == JobPhase::Failed
-        {
-            observed.verification_failed = Some(backup.name_any());
-        }
+        outcomes
     }
-    observed
 }
 
 /// Resolves the backup to bootstrap from, or explains why it is unavailable. `None` if no restore is configured.
@@ -105,12 +191,11 @@ pub(crate) async fn seed_restore(
     let Some(restore) = &cluster.spec.bootstrap.restore else {
         return Ok(None);
     };
+
     let latest = restore.latest_or_empty.as_ref().map(|latest| {
         let own_directory = format!("{}/{}", cluster.namespace, cluster.name);
-        RestoreSource::from_artifact(
-            latest.store.clone(),
-            latest.cluster.as_ref().unwrap_or(&own_directory),
-        )
+        let artifact = Some(latest.cluster.clone().unwrap_or(own_directory));
+        RestoreSourceSpec { store_ref: latest.store_ref.clone(), artifact, history: None, at: None }
     });
     let source = restore.source.as_ref().or(latest.as_ref());
     let source = resolve_source(context, cluster.namespace, restore.backup_ref.as_ref(), source);
@@ -127,21 +212,31 @@ pub(crate) async fn resolve_source(
     context: &Context,
     namespace: &str,
     backup: Option<&LocalReference>,
-    source: Option<&RestoreSource>,
+    source: Option<&RestoreSourceSpec>,
 ) -> kube::Result<Result<RestoreSource, BackupUnavailable>> {
-    if let Some(source) = source {
-        return Ok(Ok(source.clone()));
-    }
-    let Some(LocalReference { name }) = backup else {
-        return Ok(Err(BackupUnavailable::Unspecified));
+    let source = match (source, backup) {
+        (Some(source), _) => source.clone(),
+        (None, None) => return Ok(Err(BackupUnavailable::Unspecified)),
+        (None, Some(LocalReference { name })) => {
+            let api: Api<DeserializeGuard<MetaStoreBackup>> = context.api(namespace);
+            let Some(DeserializeGuard(Ok(backup))) = api.get_opt(name).await? else {
+                return Ok(Err(BackupUnavailable::NotFound(name.clone())));
+            };
+            let artifact @ Some(_) = backup.status.unwrap_or_default().artifact else {
+                return Ok(Err(BackupUnavailable::Incomplete(name.clone())));
+            };
+            RestoreSourceSpec {
+                store_ref: backup.spec.store_ref,
+                artifact,
+                history: None,
+                at: None,
+            }
+        }
     };
-    let api: Api<MetaStoreBackup> = context.api(namespace);
-    let Some(backup) = api.get_opt(name).await? else {
-        return Ok(Err(BackupUnavailable::NotFound(name.clone())));
-    };
-    let status = backup.status.unwrap_or_default();
-    Ok(match status.artifact {
-        Some(artifact) => Ok(RestoreSource::from_artifact(backup.spec.store, &artifact)),
-        None => Err(BackupUnavailable::Incomplete(name.clone())),
-    })
+
+    let name = &source.store_ref.name;
+    let store = context.backup_store(namespace, name).await?;
+    Ok(store
+        .map(|store| source.resolve(store))
+        .ok_or_else(|| BackupUnavailable::StoreNotFound(name.clone())))
 }

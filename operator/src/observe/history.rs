@@ -36,6 +36,10 @@ pub(crate) async fn observe(
     let Some(history) = &cluster.spec.history else {
         return Ok(observed);
     };
+    if cluster.history_store.is_none() {
+        observed.missing_store = Some(history.store_ref.name.clone());
+    }
+
     let is_archiver = |pod: &&Pod| {
         let component = pod.labels().get("app.kubernetes.io/component");
         let has_failed = pod.status.as_ref().is_some_and(|s| s.phase.as_deref() == Some("Failed"));
@@ -60,7 +64,8 @@ pub(crate) async fn observe(
     }
     let secrets: Api<Secret> = Api::namespaced(client.clone(), cluster.namespace);
     let mut contents = Vec::new();
-    for name in history_secrets(cluster, history) {
+    let secret_names = cluster.history_store.map(|store| history_secrets(cluster, store));
+    for name in secret_names.unwrap_or_default() {
         contents.push(secrets.get_opt(&name).await?.and_then(|secret| secret.data));
     }
     observed.secrets_hash = short_hash(&to_json(contents));

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod};
 use kube::{Client, ResourceExt};
 use metastore_operator_api::names;
 use metastore_operator_core::{
-    MemberObservation, MemberPhase, PodObservation, Probe, StorageState,
+    MemberObservation, MemberPhase, PodObservation, Probe, RestoreReport, StorageState,
 };
 use metastore_operator_resources::{
     CONFIG_FILE, Cluster, MemberStart, config_file, initial_cluster_for_new_member,
@@ -151,10 +151,10 @@ pub(crate) fn observe_pod(pod: &Pod) -> PodObservation {
     }
 }
 
-fn restore_result(pod: &Pod) -> Option<String> {
+fn restore_result(pod: &Pod) -> Option<RestoreReport> {
     let mut containers = pod.status.as_ref()?.init_container_statuses.iter().flatten();
     let restore = containers.find(|container| container.name == names::RESTORE_CONTAINER)?;
-    restore.state.as_ref()?.terminated.as_ref()?.message.clone()
+    serde_json::from_str(restore.state.as_ref()?.terminated.as_ref()?.message.as_ref()?).ok()
 }
 
 /// When the server container started. `None` if it is not running or has restarted.

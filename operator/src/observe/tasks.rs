@@ -1,7 +1,7 @@
 //! Observes unfinished tasks, including a requested in-place restore.
 
 use kube::ResourceExt;
-use kube::api::Api;
+use kube::api::{Api, ListParams};
 use metastore_operator_api::{JobPhase, MetaStoreBackup, MetaStoreTask, conditions};
 use metastore_operator_core::{
     JobPurpose, JobReport, JobState, PersistedState, RestoreObservation, TaskObservation,
@@ -12,15 +12,15 @@ use metastore_operator_resources::{Cluster, claim};
 use super::backups::resolve_source;
 use crate::context::Context;
 use crate::job_state::{job_state, read_job_state};
-use crate::kubernetes::{dry_run_error, list_if_crd_exists, uid_of};
+use crate::kubernetes::{dry_run_error, list_decodable, uid_of};
 
 pub(crate) async fn observe(
     context: &Context,
     cluster: &Cluster<'_>,
     persisted: Option<&PersistedState>,
 ) -> kube::Result<Vec<TaskObservation>> {
-    let api: Api<MetaStoreTask> = context.api(cluster.namespace);
-    let mut tasks: Vec<_> = list_if_crd_exists(&api)
+    let api = context.api(cluster.namespace);
+    let mut tasks: Vec<_> = list_decodable::<MetaStoreTask>(&api, &ListParams::default())
         .await?
         .into_iter()
         .filter(|task| {

@@ -1,5 +1,6 @@
 //! Unit tests of the Job agent. Complete Jobs are tested on a real Kubernetes cluster.
 
+use std::path::Path;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
@@ -9,11 +10,12 @@ use metastore_operator::testing::{
     HashKv, MemberClient, SNAPSHOT_IDLE_TIMEOUT, bootstrap_artifact, compare_hashes,
     download_snapshot, wait_until_reachable,
 };
-use metastore_operator_core::BackupReport;
+use metastore_operator_core::{BackupReport, Manifest, RestoreReport};
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_tests::Member;
 use metastore_tests::binaries::server_under_test;
 use prost::Message;
+use serde_json::{Value, json};
 
 const SHORT_IDLE_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -41,6 +43,27 @@ async fn faulty_member(disconnects: bool) -> MemberClient {
     let router = axum::Router::new().fallback(response);
     let url = crate::spawn_server(router).await;
     MemberClient::new(&url, "localhost", None).unwrap()
+}
+
+/// Runs a command of the agent, with `dir` as its backup store and scratch space. Returns the
+/// termination message, as `Err` if the command failed.
+async fn run_agent(dir: &Path, command: &str, mut settings: Value) -> Result<String, String> {
+    let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
+    std::fs::write(dir.join("config"), config).unwrap();
+    let common = json!({
+        "store": {"pvc": {"claimName": "b"}}, "name": "m", "peerUrl": "http://localhost:2380",
+        "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
+    });
+    json_patch::merge(&mut settings, &common);
+
+    let mut agent = tokio::process::Command::new("metastore-operator");
+    agent.args(["agent", command]).env("PATH", server_under_test().path().parent().unwrap());
+    agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
+    agent.env("METASTORE_BACKUP_DIRECTORY", dir);
+    agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));
+    let status = agent.output().await.unwrap().status;
+    let message = std::fs::read_to_string(dir.join("message")).unwrap();
+    if status.success() { Ok(message) } else { Err(message) }
 }
 
 #[test]
@@ -119,22 +142,10 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     member.client().put("key", "value").await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let dir = directory.path();
-    let config = "initial-cluster-state: \"new\"\ninitial-cluster-token: \"t\"\n";
-    std::fs::write(dir.join("config"), config).unwrap();
     let agent = async |command: &str, artifact: &str| {
-        let settings = serde_json::json!({
-            "store": {"pvc": {"claimName": "b"}}, "artifact": artifact, "latestOrEmpty": true,
-            "endpoint": member.endpoint(), "name": "m", "peerUrl": "http://localhost:2380",
-            "scratchDirectory": dir, "dataDirectory": dir.join("data"), "configFile": dir.join("config"),
-        });
-        let mut agent = tokio::process::Command::new("metastore-operator");
-        agent.args(["agent", command]).env("PATH", server_under_test().path().parent().unwrap());
-        agent.env("METASTORE_AGENT_SETTINGS", settings.to_string());
-        agent.env("METASTORE_BACKUP_DIRECTORY", dir);
-        agent.env("METASTORE_TERMINATION_LOG", dir.join("message"));
-        let status = agent.output().await.unwrap().status;
-        let message = std::fs::read_to_string(dir.join("message")).unwrap();
-        if status.success() { Ok(message) } else { Err(message) }
+        let settings =
+            json!({"artifact": artifact, "latestOrEmpty": true, "endpoint": member.endpoint()});
+        run_agent(dir, command, settings).await
     };
     let valid_manifest = agent("backup", "n/c/1/a.db").await.unwrap();
     let mut report: BackupReport = serde_json::from_str(&valid_manifest).unwrap();
@@ -146,7 +157,9 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     assert!(!dir.join("data").exists());
 
     std::fs::write(&manifest, valid_manifest).unwrap();
-    assert_eq!(agent("restore", "n/c").await.unwrap(), "restored revision 2 of n/c/1/a.db");
+    let report = agent("restore", "n/c").await.unwrap();
+    let report: RestoreReport = serde_json::from_str(&report).unwrap();
+    assert_eq!(report.message, "restored revision 2 of n/c/1/a.db");
 
     std::fs::remove_file(&manifest).unwrap();
     let error = agent("verify", "n/c/1/a.db").await.unwrap_err();
@@ -155,4 +168,62 @@ async fn latest_or_empty_does_not_restore_a_backup_that_fails_verification() {
     std::os::unix::fs::symlink(&manifest, &manifest).unwrap();
     let error = agent("verify", "n/c/1/a.db").await.unwrap_err();
     assert!(error.contains("cannot read the manifest"), "{error}");
+}
+
+/// Only the backup store is left of the cluster `a1`. Its successor is `c1`.
+#[tokio::test(flavor = "multi_thread")]
+async fn backup_store_alone_supports_restore_and_retention() {
+    let member = Member::start(server_under_test()).await;
+    member.client().put("key", "value").await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let dir = directory.path();
+    let agent = async |command: &str, artifact: &str| {
+        let origin = json!({"schedule": "nightly", "needsVerification": true});
+        let settings =
+            json!({"artifact": artifact, "endpoint": member.endpoint(), "origin": origin});
+        run_agent(dir, command, settings).await.unwrap()
+    };
+    let manifest_path = |artifact: &str| dir.join(format!("{artifact}.manifest.json"));
+    let manifest = |artifact: &str| -> Manifest {
+        serde_json::from_slice(&std::fs::read(manifest_path(artifact)).unwrap()).unwrap()
+    };
+
+    let [pinned, old, foreign, own] =
+        ["n/c/a1/pinned.db", "n/c/a1/old.db", "n/c/f1/a.db", "n/c/c1/a.db"];
+    for artifact in [pinned, old, foreign] {
+        agent("backup", artifact).await;
+    }
+    agent("test-restore", old).await;
+    assert!(!manifest(old).is_verified, "a test restore writes nothing");
+    agent("verify", old).await;
+    assert!(manifest(old).is_verified);
+    agent("pin", pinned).await;
+    assert_eq!(manifest(pinned).origin.schedule, None);
+
+    let report: RestoreReport = serde_json::from_str(&agent("restore", old).await).unwrap();
+    assert_eq!(report.predecessors.iter().map(|it| &it.id).collect::<Vec<_>>(), ["a1"]);
+    agent("backup", own).await;
+    agent("verify", own).await;
+
+    let request = json!({
+        "schedule": "nightly", "retention": {"keepLast": 1}, "timeZone": "UTC", "clusterId": "c1",
+        "predecessors": report.predecessors, "referenced": [],
+    });
+    let prune =
+        async || run_agent(dir, "prune", json!({"artifact": "n/c", "prune": request})).await;
+    // An unreadable manifest may be the one that shows that another cluster is running.
+    let damaged = manifest_path("n/c/f1/damaged.db");
+    std::fs::write(&damaged, "{").unwrap();
+    prune().await.unwrap_err();
+    assert_eq!(agent("check", old).await, "true");
+
+    std::fs::remove_file(damaged).unwrap();
+    assert!(prune().await.unwrap().contains("deleted 1 of 1"));
+    assert_eq!(
+        [pinned, old, foreign, own].map(|it| dir.join(it).exists()),
+        [true, false, true, true]
+    );
+    assert_eq!(agent("check", old).await, "false");
+    std::fs::remove_file(dir.join(pinned)).unwrap();
+    assert_eq!(agent("check", pinned).await, "false", "only the manifest is left");
 }

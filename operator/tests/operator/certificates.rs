@@ -31,6 +31,7 @@ fn with_cluster(rotation: i64, body: impl FnOnce(&Cluster<'_>)) {
         spec: &spec,
         smallest_volume_bytes: None,
         good_template: None,
+        history_store: None,
         platform: &platform,
     });
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use age::secrecy::ExposeSecret;
 use k8s_openapi::api::batch::v1::Job;
 use metastore_operator::testing::MemberClient;
-use metastore_operator_api::{ClusterSpec, RestoreSource, UndoStatus};
+use metastore_operator_api::{BackupStore, ClusterSpec, RestoreSource, UndoStatus};
 use metastore_operator_core::{HistoryReport, VerifyReport};
 use metastore_operator_resources::{
     Cluster, JobBuilder, JobOwner, PlatformSettings, history_objects, history_test_restore,
@@ -31,6 +31,7 @@ struct Node {
     member: Member,
     archiver_port: u16,
     spec: ClusterSpec,
+    store: BackupStore,
     platform: PlatformSettings,
 }
 
@@ -46,11 +47,14 @@ impl Node {
         let platform = PlatformSettings::default();
         let (member, spec) =
             (Member::start(server_under_test()).await, serde_json::from_value(spec).unwrap());
-        Self { dir, member, archiver_port: free_port(), spec, platform }
+        let store =
+            json!({"pvc": {"claimName": "b", "prefix": "p"}, "encryptionKeyRef": {"name": "k"}});
+        let store = serde_json::from_value(store).unwrap();
+        Self { dir, member, archiver_port: free_port(), spec, store, platform }
     }
 
     fn cluster(&self) -> Cluster<'_> {
-        let Self { spec, platform, .. } = self;
+        let Self { spec, store, platform, .. } = self;
         Cluster {
             name: "c",
             namespace: "n",
@@ -58,6 +62,7 @@ impl Node {
             spec,
             smallest_volume_bytes: None,
             good_template: None,
+            history_store: spec.history.as_ref().map(|_| store),
             platform,
         }
     }
@@ -167,9 +172,8 @@ async fn undo_without_an_archive_is_limited_by_the_last_compaction() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn archived_history_supports_verify_restore_and_undo() {
-    let store =
-        json!({"pvc": {"claimName": "b", "prefix": "p"}, "encryptionKeyRef": {"name": "k"}});
-    let mut node = Node::start(json!({"history": {"store": store, "interval": "1s"}})).await;
+    let mut node =
+        Node::start(json!({"history": {"storeRef": {"name": "s"}, "interval": "1s"}})).await;
     let _archiver = node.start_archiver();
     node.wait_until_archived(1).await;
     let revision = node.put_and_delete_keys().await;
@@ -184,9 +188,9 @@ async fn archived_history_supports_verify_restore_and_undo() {
     verify(&node).await;
 
     let restore = async |at: &str| {
-        let source = json!({"store": store, "history": "n/c", "at": at});
+        let source = json!({"store": node.store, "history": "n/c", "at": at});
         let source: RestoreSource = serde_json::from_value(source).unwrap();
-        node.run(&node.job(|builder| builder.verify("test-restore", &source))).await
+        node.run(&node.job(|builder| builder.for_artifact("t", "test-restore", &source))).await
     };
     restore(&revision.to_string()).await.unwrap();
     for restore_point in ["2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z", "1000"] {

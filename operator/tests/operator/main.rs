@@ -5,7 +5,9 @@
 mod agent;
 mod certificates;
 mod history;
+mod probes;
 mod reconcile;
+mod schemas;
 mod units;
 
 /// Serves `router` on a loopback port and returns its URL.

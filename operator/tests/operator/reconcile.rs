@@ -25,14 +25,17 @@ use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
+mod backups;
 mod faults;
 mod history;
+mod isolation;
 mod jobs;
 mod lifecycle;
 mod members;
 mod migration;
 mod nodes;
 mod plugin;
+mod settings;
 mod user_errors;
 mod users;
 
@@ -130,7 +133,7 @@ impl Server {
         }
         let mut items: Vec<_> = world.all(plural).map(|(_, object)| object.clone()).collect();
         items.extend(world.other_pods.iter().filter(|_| plural == "pods").cloned());
-        json!({"apiVersion": "v1", "kind": "List", "metadata": {}, "items": items})
+        json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": "1"}, "items": items})
     }
 
     /// Applies a write. Returns the resulting object and, if it changed, a description of the call.
@@ -254,8 +257,24 @@ fn backup_object(name: &str, cluster: &str) -> Value {
         "apiVersion": "metastore.io/v1alpha1",
         "kind": "MetaStoreBackup",
         "metadata": {"name": name, "namespace": "n", "uid": name},
-        "spec": {"clusterRef": {"name": cluster}, "store": {"pvc": {"claimName": "backups"}}},
+        "spec": {"clusterRef": {"name": cluster}, "storeRef": {"name": "backups"}},
     })
+}
+
+fn store_object(name: &str, spec: &Value) -> Value {
+    json!({
+        "apiVersion": "metastore.io/v1alpha1",
+        "kind": "MetaStoreBackupStore",
+        "metadata": {"name": name, "namespace": "n"},
+        "spec": spec,
+    })
+}
+
+/// Returns the status and the reason of an object's condition.
+fn condition(object: &Value, kind: &str) -> String {
+    let mut all = object["status"]["conditions"].as_array().into_iter().flatten();
+    let found = all.find(|condition| condition["type"] == kind).unwrap_or(&Value::Null);
+    ["status", "reason"].map(|field| found[field].as_str().unwrap_or_default()).join(" ")
 }
 
 /// JSON merge patch (RFC 7396).
@@ -485,6 +504,10 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     let or_not_found = |object: Option<Value>| {
         object.map_or_else(|| error_response(404), |object| axum::Json(object).into_response())
     };
+    if parts.uri.query().is_some_and(|query| query.contains("watch=true")) {
+        // No change is ever reported.
+        std::future::pending::<()>().await;
+    }
     if parts.method == Method::GET {
         let Some(name) = segments.get(1) else {
             return axum::Json(server.list(segments[0])).into_response();
@@ -547,6 +570,8 @@ impl Harness {
         let client_port = {
             let mut world = server.world.lock();
             world.objects.entry("metastoreclusters/c".to_owned()).or_insert(cluster);
+            let store = store_object("backups", &json!({"pvc": {"claimName": "backups"}}));
+            world.objects.insert("metastorebackupstores/backups".to_owned(), store);
             world.addresses.port
         };
         let server = Arc::new(server);
@@ -605,6 +630,25 @@ impl Harness {
 
     fn status(&self) -> Value {
         self.get("metastoreclusters/c")["status"].clone()
+    }
+
+    fn condition(&self, kind: &str) -> String {
+        condition(&self.get("metastoreclusters/c"), kind)
+    }
+
+    /// Writes a kubeconfig for the API server into a directory, and returns its path.
+    fn write_kubeconfig(&self, directory: &std::path::Path) -> std::path::PathBuf {
+        let config = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "current-context": "a",
+            "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a", "namespace": "n"}}],
+            "clusters": [{"name": "a", "cluster": {"server": self.url}}],
+            "users": [{"name": "a", "user": {}}],
+        });
+        let path = directory.join("config");
+        std::fs::write(&path, config.to_string()).unwrap();
+        path
     }
 
     #[track_caller]

@@ -12,7 +12,7 @@ use metastore_operator_api::{
     BackupStore, ClusterStatus, MetaStoreBackup, MetaStoreBackupSchedule, MirrorPhase,
     RestoreSource, names,
 };
-use metastore_operator_core::{BadTemplate, PersistedState, RestoreRecord};
+use metastore_operator_core::{BadTemplate, PersistedState, Predecessor, RestoreRecord};
 use metastore_operator_resources::Capabilities;
 use metastore_proto::mirror_stage;
 use serde_json::json;
@@ -28,14 +28,15 @@ fn persisted_state_round_trips_through_its_config_map() {
     let now = Timestamp::from_second(1_700_000_000).unwrap();
     let persisted = PersistedState {
         seed: "a-xyz".into(),
-        peak_usage_percent: 120,
+        predecessors: vec![Predecessor { id: "a1".into(), restored_at: now }],
+        good_spec_uid: "u".into(),
         compacted_revision: 7,
         live_data_percent: 85,
         is_relocating: true,
         relocation_abandoned_at: Some(now),
         planned_compaction: Some((9, Timestamp::UNIX_EPOCH)),
         started_tasks: vec![("undo".into(), "1".into())],
-        failed_tasks: vec!["undo".into()],
+        succeeded_tasks: vec!["undo".into()],
         rebalance_attempts: Some((2, Timestamp::UNIX_EPOCH)),
         token: "t".into(),
         cluster_id: Some(0xcdf8_1819_4e3a_8c32),
@@ -87,13 +88,17 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreBackupSchedule",
             "metadata": {"name": name, "creationTimestamp": "2026-12-01T00:00:00Z"},
-            "spec": {"clusterRef": {"name": "c"}, "schedule": "0 3 * * *", "store": {"pvc": {"claimName": "b"}}},
+            "spec": {"clusterRef": {"name": "c"}, "schedule": "0 3 * * *", "storeRef": {"name": "s"}},
         });
         serde_json::from_value(object).unwrap()
     };
     let backup = |schedule: &str, day: u32, is_complete: bool| -> MetaStoreBackup {
         let at = format!("2026-12-{day:02}T03:00:00Z");
-        let (phase, status) = if is_complete { ("Succeeded", "True") } else { ("Failed", "False") };
+        let (phase, kind, status) = if is_complete {
+            ("Succeeded", "Verified", "True")
+        } else {
+            ("Failed", "Complete", "False")
+        };
         let object = json!({
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreBackup",
@@ -102,9 +107,9 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
                 "creationTimestamp": at,
                 "labels": {(names::SCHEDULE_LABEL): schedule},
             },
-            "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "b"}}},
-            "status": {"phase": phase, "finishedAt": at, "conditions": [{
-                "type": "Complete", "status": status, "reason": "", "message": "", "lastTransitionTime": at,
+            "spec": {"clusterRef": {"name": "c"}, "storeRef": {"name": "s"}},
+            "status": {"phase": phase, "clusterID": "7", "finishedAt": at, "conditions": [{
+                "type": kind, "status": status, "reason": "", "message": "", "lastTransitionTime": at,
             }]},
         });
         serde_json::from_value(object).unwrap()
@@ -113,13 +118,13 @@ fn failing_schedule_is_not_masked_by_a_healthy_one() {
     let mut backups =
         vec![backup("far", 2, true), backup("far", 3, false), backup("near", 4, true)];
     let now = "2026-12-04T12:00:00Z".parse().unwrap();
-    let summary = summarize_backups(backups.clone(), &schedules, now);
+    let summary = summarize_backups(backups.clone(), &schedules, Some("7"), now);
     assert_eq!(summary.last_failed.as_deref(), Some("far-3"));
-    assert_eq!(summary.last_complete.unwrap().0, "near-4");
+    assert_eq!(summary.last_verified.unwrap().last_verified, "near-4");
     let due: Timestamp = "2026-12-03T03:00:00Z".parse().unwrap();
     assert_eq!(summary.next_due, Some(due));
     backups.push(backup("far", 4, true));
-    let summary = summarize_backups(backups, &schedules, now);
+    let summary = summarize_backups(backups, &schedules, Some("7"), now);
     assert_eq!(summary.last_failed, None);
     assert!(summary.next_due.unwrap() > now);
 }
@@ -132,17 +137,17 @@ fn recreated_backups_are_ordered_by_start_time() {
             "apiVersion": "metastore.io/v1alpha1",
             "kind": "MetaStoreBackup",
             "metadata": {"name": name, "creationTimestamp": now},
-            "spec": {"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "b"}}},
-            "status": {"phase": "Succeeded", "startedAt": at, "conditions": [{
-                "type": "Complete", "status": "True", "reason": "", "message": "", "lastTransitionTime": at,
+            "spec": {"clusterRef": {"name": "c"}, "storeRef": {"name": "s"}},
+            "status": {"phase": "Succeeded", "clusterID": "7", "startedAt": at, "conditions": [{
+                "type": "Verified", "status": "True", "reason": "", "message": "", "lastTransitionTime": at,
             }]},
         });
         serde_json::from_value(object).unwrap()
     };
     let backups =
         vec![backup("new", "2026-12-03T03:00:00Z"), backup("old", "2026-12-01T03:00:00Z")];
-    let summary = summarize_backups(backups, &[], now.parse().unwrap());
-    assert_eq!(summary.last_complete.unwrap().0, "new");
+    let summary = summarize_backups(backups, &[], Some("7"), now.parse().unwrap());
+    assert_eq!(summary.last_verified.unwrap().last_verified, "new");
 }
 
 #[test]
@@ -236,7 +241,9 @@ fn condition(kind: &str, status: &str, reason: &str) -> Condition {
 }
 
 fn status_with(conditions: &[Condition]) -> ClusterStatus {
-    let status = json!({"replicas": 3, "backup": {"recoveryPoint": "1970-01-01T00:01:00Z"}, "conditions": conditions});
+    let backup =
+        json!({"lastVerified": "b", "revision": 1, "recoveryPoint": "1970-01-01T00:01:00Z"});
+    let status = json!({"replicas": 3, "backup": backup, "conditions": conditions});
     serde_json::from_value(status).unwrap()
 }
 
@@ -252,14 +259,14 @@ fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
     let status = status_with(&[
         condition("Available", "True", "AsExpected"),
         behind.clone(),
-        condition("Degraded", "Unknown", "Unknown"),
+        condition("StorageHealthy", "Unknown", "Unknown"),
     ]);
     telemetry.record_cluster("n", "c", &status, true);
     let mut expected = vec![
         "archive_behind{c} 1",
         r#"cluster_condition{condition="Available",c} 1"#,
         r#"cluster_condition{condition="BackupHealthy",c} 0"#,
-        r#"cluster_condition{condition="Degraded",c} -1"#,
+        r#"cluster_condition{condition="StorageHealthy",c} -1"#,
         "expected_targets{c} 3",
         "last_backup_timestamp_seconds{c} 60",
     ];
@@ -279,7 +286,10 @@ fn cluster_metrics_are_removed_on_deletion_or_hibernation() {
 fn dashboard_and_alerts_use_only_exported_metrics() {
     let telemetry = Telemetry::new().unwrap();
     telemetry.record_cluster("n", "c", &status_with(&[condition("Available", "True", "")]), true);
-    telemetry.record_reconcile(std::time::Duration::ZERO, true);
+    let name = ("n".to_owned(), "c".to_owned());
+    telemetry.record_reconcile(&name, std::time::Duration::ZERO, true);
+    telemetry.record_decoding("MetaStoreCluster", &name, false);
+    telemetry.add_watch("MetaStoreCluster");
     telemetry.record_action("Wait", true);
     let metrics = telemetry.text();
     let names = |text: &str| -> std::collections::BTreeSet<String> {

@@ -74,6 +74,60 @@ tests:
         expr: *firing
         exp_samples:
           - {labels: '{alertname="MetaStoreOperatorReconcileErrors"}', value: 1}
+  - name: one watch of the leader fails briefly and then for good, and the standby has not synced
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{namespace="system",instance="leader"}
+        values: "1x30"
+      - series: metastore_operator_leader{namespace="system",instance="standby"}
+        values: "0x30"
+      - series: metastore_operator_watch_healthy{namespace="system",instance="leader",kind="Pod"}
+        values: "0x2 1x6 0x20"
+      - series: metastore_operator_watch_healthy{namespace="system",instance="leader",kind="Job"}
+        values: "1x30"
+      - series: metastore_operator_watch_healthy{namespace="system",instance="standby",kind="Job"}
+        values: "0x30"
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 16m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreOperatorWatchFailing",namespace="system",kind="Pod"}', value: 1}
+  - name: two clusters are no longer reconciled
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{namespace="system",instance="leader"}
+        values: "1x30"
+      - series: metastore_operator_stalled_reconciles{namespace="system",instance="leader"}
+        values: "0x9 2x20"
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 16m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreOperatorStalled",namespace="system"}', value: 1}
+  - name: an object cannot be decoded until it is corrected
+    interval: 1m
+    input_series:
+      - series: metastore_operator_leader{namespace="system",instance="leader"}
+        values: "1x30"
+      - series: metastore_operator_undecodable_objects{kind="MetaStoreCluster",namespace="a",name="typo"}
+        values: "1x10 stale"
+    promql_expr_test:
+      - eval_time: 4m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreOperatorUndecodableObject",kind="MetaStoreCluster",namespace="a",name="typo"}', value: 1}
+      - eval_time: 12m
+        expr: *firing
+        exp_samples: []
   - name: in three namespaces, Prometheus discovers all, some or none of a cluster's members
     interval: 1m
     input_series:

@@ -48,7 +48,7 @@ spec:
                   name:
                     description: Name of the object.
                     maxLength: 253
-                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - name
@@ -105,165 +105,24 @@ spec:
                     type: integer
                 type: object
               schedule:
-                description: The schedule, as a five-field cron expression. Mutable.
+                description: |-
+                  The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup is
+                  retried after a minute, with a backoff of up to six hours. Mutable.
                 maxLength: 100
-                minLength: 1
+                pattern: >-
+                  ^(@(yearly|annually|monthly|weekly|daily|hourly)|(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?(,(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?)* +(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?(,(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?)* +(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?(,(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?)*)$
                 type: string
-              store:
-                description: "Where backups are stored. Mutable: a change applies to new backups."
+              storeRef:
+                description: "The MetaStoreBackupStore, in the same namespace. Mutable: a change applies to new backups."
                 properties:
-                  azure:
-                    description: Azure Blob Storage.
-                    nullable: true
-                    properties:
-                      account:
-                        description: The storage account.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                      container:
-                        description: The container.
-                        maxLength: 63
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      endpoint:
-                        default: ""
-                        description: Endpoint URL. Defaults to Azure's.
-                        maxLength: 512
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Key prefix in the container. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - account
-                    - container
-                    type: object
-                  compression:
-                    default: Zstd
-                    description: How artifacts are compressed.
-                    enum:
-                    - Zstd
-                    - "Off"
+                  name:
+                    description: Name of the object.
+                    maxLength: 253
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
-                  encryptionKeyRef:
-                    description: |-
-                      Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                      restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                    nullable: true
-                    properties:
-                      name:
-                        description: Name of the object.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                    required:
-                    - name
-                    type: object
-                  gcs:
-                    description: Google Cloud Storage.
-                    nullable: true
-                    properties:
-                      bucket:
-                        description: The bucket.
-                        maxLength: 255
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      prefix:
-                        default: ""
-                        description: Key prefix in the bucket. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - bucket
-                    type: object
-                  pvc:
-                    description: A PersistentVolumeClaim.
-                    nullable: true
-                    properties:
-                      claimName:
-                        description: Name of the PVC, in the same namespace.
-                        maxLength: 253
-                        minLength: 1
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Directory in the volume. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                    required:
-                    - claimName
-                    type: object
-                  s3:
-                    description: Amazon S3 and compatible stores.
-                    nullable: true
-                    properties:
-                      bucket:
-                        description: The bucket.
-                        maxLength: 255
-                        minLength: 1
-                        type: string
-                      credentialsSecretRef:
-                        description: >-
-                          Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                          Pod's identity is used.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      endpoint:
-                        default: ""
-                        description: Endpoint URL. Defaults to Amazon S3.
-                        maxLength: 512
-                        type: string
-                      prefix:
-                        default: ""
-                        description: Key prefix in the bucket. Defaults to the root.
-                        maxLength: 512
-                        type: string
-                      region:
-                        default: ""
-                        description: Region. Defaults to `us-east-1`.
-                        maxLength: 64
-                        type: string
-                    required:
-                    - bucket
-                    type: object
+                required:
+                - name
                 type: object
-                x-kubernetes-validations:
-                - message: exactly one of s3, gcs, azure and pvc must be set
-                  rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
               suspend:
                 default: false
                 description: Suspends new backups. Mutable.
@@ -272,15 +131,23 @@ spec:
                 default: UTC
                 description: Time zone of the schedule, such as `Europe/Berlin`. Mutable.
                 maxLength: 64
+                pattern: ^[A-Za-z][-+/_A-Za-z0-9]*$
                 type: string
+                x-kubernetes-validations:
+                - message: timeZone must be in the tz database, such as Europe/Berlin
+                  rule: >-
+                    self == 'UTC' || (self != 'Local' &&
+                    timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0)
               verify:
                 default: true
-                description: Whether backups are test-restored and compared with the live data.
+                description: |-
+                  Whether backups are test-restored and compared with the live data. If not, the cluster's
+                  BackupHealthy condition is never True.
                 type: boolean
             required:
             - clusterRef
             - schedule
-            - store
+            - storeRef
             type: object
             x-kubernetes-validations:
             - fieldPath: .clusterRef
@@ -344,6 +211,39 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              earlierBackups:
+                description: |-
+                  Retention of the backups that were taken before the cluster was restored. Absent if it never
+                  was, and until this schedule has a successful backup of the restored cluster.
+                nullable: true
+                properties:
+                  checkedAfter:
+                    default: ""
+                    description: The backup after which the backup store was last checked.
+                    type: string
+                  clusterID:
+                    default: ""
+                    description: ID of the restored cluster.
+                    type: string
+                  coveredIDs:
+                    default: []
+                    description: IDs of the earlier clusters whose backups are covered by the retention policy.
+                    items:
+                      type: string
+                    type: array
+                  message:
+                    default: ""
+                    description: What was deleted, or why nothing was.
+                    type: string
+                  remaining:
+                    description: >-
+                      Number of earlier backups that remain in the backup store. Absent if the check
+                      failed.
+                    maximum: 4294967295.0
+                    minimum: 0.0
+                    nullable: true
+                    type: integer
+                type: object
               lastRunNow:
                 description: Last handled value of the annotation `metastore.io/run-now`.
                 nullable: true
@@ -354,7 +254,7 @@ spec:
                 nullable: true
                 type: string
               lastSuccessful:
-                description: Name of the last completed backup.
+                description: Name of the last backup that succeeded, including its verification.
                 nullable: true
                 type: string
               nextScheduleTime:

@@ -37,7 +37,7 @@ spec:
       name: Quota%
       priority: 1
       type: integer
-    - jsonPath: .status.backup.lastSuccessful
+    - jsonPath: .status.backup.lastVerified
       name: Last-Backup
       priority: 1
       type: string
@@ -76,7 +76,7 @@ spec:
                       name:
                         description: Name of the object.
                         maxLength: 253
-                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     required:
                     - name
@@ -104,6 +104,8 @@ spec:
                           Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use etcd's client Service,
                           which is later redirected to this cluster.
                         items:
+                          maxLength: 512
+                          pattern: ^(https?://)?[^\s/,]+/?$
                           type: string
                         maxItems: 16
                         minItems: 1
@@ -117,7 +119,7 @@ spec:
                           name:
                             description: Name of the object.
                             maxLength: 253
-                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                         required:
                         - name
@@ -140,7 +142,7 @@ spec:
                           name:
                             description: Name of the object.
                             maxLength: 253
-                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                         required:
                         - name
@@ -164,165 +166,23 @@ spec:
                             description: "`<namespace>/<cluster>` of the cluster that was backed up. Defaults to this cluster."
                             maxLength: 128
                             nullable: true
-                            pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
+                            pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
                             type: string
-                          store:
-                            description: The backup store. If it is unreadable, the cluster does not start.
+                          storeRef:
+                            description: >-
+                              The MetaStoreBackupStore. If it is missing or unreadable, the cluster does not
+                              start.
                             properties:
-                              azure:
-                                description: Azure Blob Storage.
-                                nullable: true
-                                properties:
-                                  account:
-                                    description: The storage account.
-                                    maxLength: 63
-                                    minLength: 1
-                                    type: string
-                                  container:
-                                    description: The container.
-                                    maxLength: 63
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  endpoint:
-                                    default: ""
-                                    description: Endpoint URL. Defaults to Azure's.
-                                    maxLength: 512
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the container. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - account
-                                - container
-                                type: object
-                              compression:
-                                default: Zstd
-                                description: How artifacts are compressed.
-                                enum:
-                                - Zstd
-                                - "Off"
+                              name:
+                                description: Name of the object.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
-                              encryptionKeyRef:
-                                description: |-
-                                  Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                                  restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                                nullable: true
-                                properties:
-                                  name:
-                                    description: Name of the object.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                required:
-                                - name
-                                type: object
-                              gcs:
-                                description: Google Cloud Storage.
-                                nullable: true
-                                properties:
-                                  bucket:
-                                    description: The bucket.
-                                    maxLength: 255
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the bucket. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - bucket
-                                type: object
-                              pvc:
-                                description: A PersistentVolumeClaim.
-                                nullable: true
-                                properties:
-                                  claimName:
-                                    description: Name of the PVC, in the same namespace.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Directory in the volume. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - claimName
-                                type: object
-                              s3:
-                                description: Amazon S3 and compatible stores.
-                                nullable: true
-                                properties:
-                                  bucket:
-                                    description: The bucket.
-                                    maxLength: 255
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: >-
-                                      Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                                      Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  endpoint:
-                                    default: ""
-                                    description: Endpoint URL. Defaults to Amazon S3.
-                                    maxLength: 512
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the bucket. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                  region:
-                                    default: ""
-                                    description: Region. Defaults to `us-east-1`.
-                                    maxLength: 64
-                                    type: string
-                                required:
-                                - bucket
-                                type: object
+                            required:
+                            - name
                             type: object
-                            x-kubernetes-validations:
-                            - message: exactly one of s3, gcs, azure and pvc must be set
-                              rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                         required:
-                        - store
+                        - storeRef
                         type: object
                       source:
                         description: >-
@@ -331,9 +191,9 @@ spec:
                         nullable: true
                         properties:
                           artifact:
-                            description: >-
-                              Path of the artifact relative to the backup store's prefix, as in a backup's
-                              `status.artifact`.
+                            description: |-
+                              Path of the artifact relative to the backup store's prefix, as `kubectl metastore backups`
+                              prints it.
                             maxLength: 1024
                             minLength: 1
                             nullable: true
@@ -348,165 +208,21 @@ spec:
                             description: "`<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`)."
                             maxLength: 128
                             nullable: true
-                            pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
+                            pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
                             type: string
-                          store:
-                            description: The backup store to restore from.
+                          storeRef:
+                            description: The MetaStoreBackupStore to restore from.
                             properties:
-                              azure:
-                                description: Azure Blob Storage.
-                                nullable: true
-                                properties:
-                                  account:
-                                    description: The storage account.
-                                    maxLength: 63
-                                    minLength: 1
-                                    type: string
-                                  container:
-                                    description: The container.
-                                    maxLength: 63
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  endpoint:
-                                    default: ""
-                                    description: Endpoint URL. Defaults to Azure's.
-                                    maxLength: 512
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the container. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - account
-                                - container
-                                type: object
-                              compression:
-                                default: Zstd
-                                description: How artifacts are compressed.
-                                enum:
-                                - Zstd
-                                - "Off"
+                              name:
+                                description: Name of the object.
+                                maxLength: 253
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
-                              encryptionKeyRef:
-                                description: |-
-                                  Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                                  restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                                nullable: true
-                                properties:
-                                  name:
-                                    description: Name of the object.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                required:
-                                - name
-                                type: object
-                              gcs:
-                                description: Google Cloud Storage.
-                                nullable: true
-                                properties:
-                                  bucket:
-                                    description: The bucket.
-                                    maxLength: 255
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the bucket. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - bucket
-                                type: object
-                              pvc:
-                                description: A PersistentVolumeClaim.
-                                nullable: true
-                                properties:
-                                  claimName:
-                                    description: Name of the PVC, in the same namespace.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Directory in the volume. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                required:
-                                - claimName
-                                type: object
-                              s3:
-                                description: Amazon S3 and compatible stores.
-                                nullable: true
-                                properties:
-                                  bucket:
-                                    description: The bucket.
-                                    maxLength: 255
-                                    minLength: 1
-                                    type: string
-                                  credentialsSecretRef:
-                                    description: >-
-                                      Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                                      Pod's identity is used.
-                                    nullable: true
-                                    properties:
-                                      name:
-                                        description: Name of the object.
-                                        maxLength: 253
-                                        minLength: 1
-                                        type: string
-                                    required:
-                                    - name
-                                    type: object
-                                  endpoint:
-                                    default: ""
-                                    description: Endpoint URL. Defaults to Amazon S3.
-                                    maxLength: 512
-                                    type: string
-                                  prefix:
-                                    default: ""
-                                    description: Key prefix in the bucket. Defaults to the root.
-                                    maxLength: 512
-                                    type: string
-                                  region:
-                                    default: ""
-                                    description: Region. Defaults to `us-east-1`.
-                                    maxLength: 64
-                                    type: string
-                                required:
-                                - bucket
-                                type: object
+                            required:
+                            - name
                             type: object
-                            x-kubernetes-validations:
-                            - message: exactly one of s3, gcs, azure and pvc must be set
-                              rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                         required:
-                        - store
+                        - storeRef
                         type: object
                         x-kubernetes-validations:
                         - message: exactly one of artifact and history must be set
@@ -528,6 +244,7 @@ spec:
                   DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in `.svc`, which any Pod
                   can resolve. Immutable.
                 maxLength: 253
+                pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                 type: string
               config:
                 default:
@@ -572,7 +289,7 @@ spec:
                           How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
                           earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
                         maxLength: 32
-                        pattern: ^[0-9]+(ms|s|m|h)?$
+                        pattern: ^(0|[1-9][0-9]{0,11}|[1-9][0-9]{0,5}(ms|s|m|h)|[1-9][0-9]{0,3}d)$
                         type: string
                     type: object
                     x-kubernetes-validations:
@@ -583,29 +300,68 @@ spec:
                     default: 1s
                     description: Raft election timeout. Must be at least five heartbeat intervals.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                   extraConfig:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: >-
-                      Additional keys for the server's config file. Identity, address, TLS and
-                      bootstrap keys are rejected.
+                    description: |-
+                      Additional keys for the server's config file. Keys that are unknown, have no effect or are set by
+                      the operator are rejected.
                     maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: set config.quota instead of quota-backend-bytes
+                      rule: "!('quota-backend-bytes' in self)"
+                    - message: set config.compaction.mode instead of auto-compaction-mode
+                      rule: "!('auto-compaction-mode' in self)"
+                    - message: set config.compaction.retention instead of auto-compaction-retention
+                      rule: "!('auto-compaction-retention' in self)"
+                    - message: set config.heartbeatInterval instead of heartbeat-interval
+                      rule: "!('heartbeat-interval' in self)"
+                    - message: set config.electionTimeout instead of election-timeout
+                      rule: "!('election-timeout' in self)"
+                    - message: set config.logLevel instead of log-level
+                      rule: "!('log-level' in self)"
+                    - message: set config.auditLevel instead of audit-level
+                      rule: "!('audit-level' in self)"
+                    - message: >-
+                        extraConfig has a key that is unknown, has no effect, or is set by the operator
+                        (identity, addresses, certificates, bootstrap)
+                      rule: >-
+                        self.all(key, key in ["quota-backend-bytes", "auto-compaction-mode",
+                        "auto-compaction-retention", "heartbeat-interval", "election-timeout", "log-level",
+                        "audit-level", "auth-token", "auth-token-ttl", "bcrypt-cost",
+                        "bootstrap-defrag-threshold-megabytes", "cipher-suites", "client-max-inflight-bytes", "client-max-streams",
+                        "client-max-watches", "client-threads", "compact-hash-check-time",
+                        "compaction-batch-limit", "compaction-sleep-interval", "corrupt-check-time", "cors",
+                        "distributed-tracing-address", "distributed-tracing-instance-id",
+                        "distributed-tracing-sampling-rate", "distributed-tracing-service-name", "downgrade-check-time",
+                        "enable-distributed-tracing", "enable-early-watch-progress", "enable-grpc-gateway",
+                        "enable-http-api", "enable-log-rotation", "enable-pprof", "enable-ui", "engine",
+                        "feature-gates", "grpc-keepalive-interval", "grpc-keepalive-min-time",
+                        "grpc-keepalive-timeout", "host-whitelist", "log-format", "log-outputs",
+                        "log-rotation-config-json", "logger", "max-concurrent-streams", "max-learners", "max-list-bytes",
+                        "max-request-bytes", "max-txn-ops", "memory-budget-bytes", "memory-mlock", "metrics",
+                        "pre-vote", "scrub-bytes-per-second", "scrub-interval",
+                        "snapshot-catchup-entries", "snapshot-count", "strict-reconfig-check", "tls-max-version",
+                        "tls-min-version", "ui-read-only", "warning-apply-duration", "warning-unary-request-duration",
+                        "watch-progress-notify-interval"])
                   extraEnvironment:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Additional environment variables for the server.
+                    description: Additional environment variables for the server, such as `HTTPS_PROXY`.
                     maxProperties: 64
                     type: object
                   heartbeatInterval:
                     default: 100ms
                     description: Raft heartbeat interval.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                   logLevel:
                     default: info
@@ -618,25 +374,30 @@ spec:
                     type: string
                   quota:
                     description: |-
-                      Store size above which writes are rejected. If unset or larger than the smallest volume, the quota is 20% of
-                      that volume's actual capacity, because the files on disk can reach five times the quota.
+                      Store size above which writes are rejected. Defaults to 20% of the smallest volume, because the
+                      files on disk can reach five times the quota. A higher quota waits until the volumes are large
+                      enough. A lower one is rejected if the data does not fit.
                     maxLength: 32
                     nullable: true
-                    pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .extraConfig
-                  message: "extraConfig must not contain keys that the operator sets: identity, addresses, TLS, bootstrap and the audit level"
-                  rule: >-
-                    self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir',
-                    'initial-cluster', 'initial-cluster-state', 'initial-cluster-token',
-                    'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls',
-                    'listen-metrics-urls', 'force-new-cluster', 'client-transport-security',
-                    'peer-transport-security', 'discovery', 'discovery-srv', 'audit-level']))
                 - fieldPath: .electionTimeout
                   message: electionTimeout must be at least five heartbeats
                   rule: "[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))"
+                - message: heartbeatInterval must be at least 1ms, and electionTimeout at most 50s
+                  rule: >-
+                    duration(self.heartbeatInterval) >= duration('1ms') &&
+                    duration(self.electionTimeout) <= duration('50s')
+                - fieldPath: .quota
+                  message: quota must be at least 64Ki
+                  rule: "!has(self.quota) || quantity(self.quota).compareTo(quantity('64Ki')) >= 0"
+                - fieldPath: .extraEnvironment
+                  message: "members ignore ETCD_* and METASTORE_* variables, because they have a config file: use extraConfig"
+                  rule: >-
+                    self.extraEnvironment.all(key, !key.startsWith('ETCD_') &&
+                    !key.startsWith('METASTORE_'))
               deletion:
                 default:
                   policy: Retain
@@ -668,7 +429,7 @@ spec:
                       Defaults to 128Mi or an eighth of the Pod's memory limit, whichever is less. `0` disables the cache.
                     maxLength: 32
                     nullable: true
-                    pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                     type: string
                   interval:
                     default: 5s
@@ -676,7 +437,8 @@ spec:
                       Upload interval, from `1s` to `1m`. If the volumes of all members are lost, so are the changes since the last
                       upload.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                   replicas:
                     default: 1
@@ -686,10 +448,11 @@ spec:
                     minimum: 1.0
                     type: integer
                   retention:
-                    default: 720h
+                    default: 30d
                     description: How long changes are retained. At least `1h`.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                   shortenRetention:
                     default: false
@@ -697,171 +460,29 @@ spec:
                       Allows a `retention` shorter than the one recorded in the archive. Older files
                       are deleted immediately.
                     type: boolean
-                  store:
+                  storeRef:
                     description: |-
-                      Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
+                      The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
                       several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
                       starts a new archive.
                     properties:
-                      azure:
-                        description: Azure Blob Storage.
-                        nullable: true
-                        properties:
-                          account:
-                            description: The storage account.
-                            maxLength: 63
-                            minLength: 1
-                            type: string
-                          container:
-                            description: The container.
-                            maxLength: 63
-                            minLength: 1
-                            type: string
-                          credentialsSecretRef:
-                            description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                            nullable: true
-                            properties:
-                              name:
-                                description: Name of the object.
-                                maxLength: 253
-                                minLength: 1
-                                type: string
-                            required:
-                            - name
-                            type: object
-                          endpoint:
-                            default: ""
-                            description: Endpoint URL. Defaults to Azure's.
-                            maxLength: 512
-                            type: string
-                          prefix:
-                            default: ""
-                            description: Key prefix in the container. Defaults to the root.
-                            maxLength: 512
-                            type: string
-                        required:
-                        - account
-                        - container
-                        type: object
-                      compression:
-                        default: Zstd
-                        description: How artifacts are compressed.
-                        enum:
-                        - Zstd
-                        - "Off"
+                      name:
+                        description: Name of the object.
+                        maxLength: 253
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
-                      encryptionKeyRef:
-                        description: |-
-                          Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                          restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                        nullable: true
-                        properties:
-                          name:
-                            description: Name of the object.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                        required:
-                        - name
-                        type: object
-                      gcs:
-                        description: Google Cloud Storage.
-                        nullable: true
-                        properties:
-                          bucket:
-                            description: The bucket.
-                            maxLength: 255
-                            minLength: 1
-                            type: string
-                          credentialsSecretRef:
-                            description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                            nullable: true
-                            properties:
-                              name:
-                                description: Name of the object.
-                                maxLength: 253
-                                minLength: 1
-                                type: string
-                            required:
-                            - name
-                            type: object
-                          prefix:
-                            default: ""
-                            description: Key prefix in the bucket. Defaults to the root.
-                            maxLength: 512
-                            type: string
-                        required:
-                        - bucket
-                        type: object
-                      pvc:
-                        description: A PersistentVolumeClaim.
-                        nullable: true
-                        properties:
-                          claimName:
-                            description: Name of the PVC, in the same namespace.
-                            maxLength: 253
-                            minLength: 1
-                            type: string
-                          prefix:
-                            default: ""
-                            description: Directory in the volume. Defaults to the root.
-                            maxLength: 512
-                            type: string
-                        required:
-                        - claimName
-                        type: object
-                      s3:
-                        description: Amazon S3 and compatible stores.
-                        nullable: true
-                        properties:
-                          bucket:
-                            description: The bucket.
-                            maxLength: 255
-                            minLength: 1
-                            type: string
-                          credentialsSecretRef:
-                            description: >-
-                              Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                              Pod's identity is used.
-                            nullable: true
-                            properties:
-                              name:
-                                description: Name of the object.
-                                maxLength: 253
-                                minLength: 1
-                                type: string
-                            required:
-                            - name
-                            type: object
-                          endpoint:
-                            default: ""
-                            description: Endpoint URL. Defaults to Amazon S3.
-                            maxLength: 512
-                            type: string
-                          prefix:
-                            default: ""
-                            description: Key prefix in the bucket. Defaults to the root.
-                            maxLength: 512
-                            type: string
-                          region:
-                            default: ""
-                            description: Region. Defaults to `us-east-1`.
-                            maxLength: 64
-                            type: string
-                        required:
-                        - bucket
-                        type: object
+                    required:
+                    - name
                     type: object
-                    x-kubernetes-validations:
-                    - message: exactly one of s3, gcs, azure and pvc must be set
-                      rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                 required:
-                - store
+                - storeRef
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .retention
                   message: retention must be at least 1h
-                  rule: duration(self.retention) >= duration('1h')
+                  rule: >-
+                    self.retention.matches('^[1-9][0-9]*d') || duration(self.retention) >=
+                    duration('1h')
                 - fieldPath: .interval
                   message: interval must be between 1s and 1m
                   rule: >-
@@ -878,7 +499,8 @@ spec:
                   digest:
                     default: ""
                     description: Digest, such as `sha256:…`. If set, it is used instead of the tag.
-                    maxLength: 128
+                    maxLength: 135
+                    pattern: ^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})?$
                     type: string
                   pullPolicy:
                     default: IfNotPresent
@@ -892,32 +514,4752 @@ spec:
                     default: []
                     description: Names of image pull Secrets.
                     items:
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                       type: string
                     maxItems: 16
                     type: array
                   repository:
                     default: ""
-                    description: Registry and repository. If empty, the operator's default is used.
+                    description: >-
+                      Registry and repository, without a tag. If empty, the operator's default is
+                      used.
                     maxLength: 512
+                    pattern: ^([^\s/@]+/)*[-._a-z0-9]*$
                     type: string
                 type: object
-              jobs:
-                default: {}
-                description: |-
-                  Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses `resources`
-                  and `scratch` during the restore. Mutable; applies to new Pods.
+              maintenance:
+                default:
+                  defrag:
+                    minFreeBytes: 100Mi
+                    whenFreePercent: 45
+                description: Routine maintenance.
                 properties:
-                  nodeSelector:
+                  defrag:
+                    default:
+                      minFreeBytes: 100Mi
+                      whenFreePercent: 45
+                    description: When the operator defragments members.
+                    properties:
+                      minFreeBytes:
+                        default: 100Mi
+                        description: Defragment only if at least this many bytes of the database are free.
+                        maxLength: 32
+                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                        type: string
+                      whenFreePercent:
+                        default: 45
+                        description: >-
+                          Defragment when at least this percentage of the database is free. 0 disables
+                          defragmentation.
+                        maximum: 100.0
+                        minimum: 0.0
+                        type: integer
+                    type: object
+                  window:
+                    description: >-
+                      When the operator may restart and defragment members on its own initiative.
+                      Defaults to any time.
+                    nullable: true
+                    properties:
+                      duration:
+                        description: Length of the window.
+                        maxLength: 32
+                        minLength: 1
+                        pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
+                        type: string
+                      schedule:
+                        description: Start of the window, as a five-field cron expression.
+                        maxLength: 100
+                        pattern: >-
+                          ^(@(yearly|annually|monthly|weekly|daily|hourly)|(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?(,(\*|([0-5]?[0-9])(-([0-5]?[0-9]))?)(/[1-9][0-9]?)?)* +(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?(,(\*|([01]?[0-9]|2[0-3])(-([01]?[0-9]|2[0-3]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|[12][0-9]|3[01])(-(0?[1-9]|[12][0-9]|3[01]))?)(/[1-9][0-9]?)?)* +(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?(,(\*|(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC)(-(0?[1-9]|1[0-2]|JAN|FEB|MAR|APR|MAY|JUN|JUL|AUG|SEP|OCT|NOV|DEC))?)(/[1-9][0-9]?)?)* +(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?(,(\*|([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT)(-([0-7]|SUN|MON|TUE|WED|THU|FRI|SAT))?)(/[1-9][0-9]?)?)*)$
+                        type: string
+                      timeZone:
+                        default: UTC
+                        description: Time zone of the schedule, such as `Europe/Berlin`.
+                        maxLength: 64
+                        pattern: ^[A-Za-z][-+/_A-Za-z0-9]*$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: timeZone must be in the tz database, such as Europe/Berlin
+                          rule: >-
+                            self == 'UTC' || (self != 'Local' &&
+                            timestamp('2000-01-01T00:00:00Z').getHours(self) >= 0)
+                    required:
+                    - duration
+                    - schedule
+                    type: object
+                    x-kubernetes-validations:
+                    - fieldPath: .duration
+                      message: "duration must not be zero: the window would never open"
+                      rule: self.duration.matches('[1-9]')
+                type: object
+              monitoring:
+                default:
+                  labels: {}
+                  podMonitor: Auto
+                description: Monitoring with Prometheus.
+                properties:
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: >-
+                      Additional PodMonitor labels for Prometheus to select on. They override the
+                      operator's `monitoring.labels`.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        the operator sets the labels metastore.io/* and app.kubernetes.io/name,
+                        instance, component, part-of and managed-by
+                      rule: >-
+                        self.all(key,
+                        !key.matches(r'^(metastore\.io/.*|app\.kubernetes\.io/(name|instance|component|part-of|managed-by))$'))
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  podMonitor:
+                    default: Auto
+                    description: >-
+                      Whether to create Prometheus Operator PodMonitors for the members and the
+                      archiver.
+                    enum:
+                    - Auto
+                    - "Off"
+                    type: string
+                type: object
+              networkPolicy:
+                default:
+                  clientNamespaces: []
+                  clientPodLabels: {}
+                  enabled: true
+                  metricsNamespaces: []
+                description: The NetworkPolicy.
+                properties:
+                  clientNamespaces:
+                    default: []
+                    description: Restricts the client port to the Pods in this namespace and in these.
+                    items:
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  clientPodLabels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: |-
+                      Restricts the client port to the Pods with these labels, in this namespace and in
+                      `clientNamespaces`. Members, backups and the operator always have access.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  enabled:
+                    default: true
+                    description: |-
+                      Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the
+                      peer port. The other ports are open to all Pods, unless a field below restricts them.
+                    type: boolean
+                  metricsNamespaces:
+                    default: []
+                    description: |-
+                      Restricts the metrics port to these namespaces, such as that of Prometheus, and to the
+                      operator.
+                    items:
+                      maxLength: 63
+                      pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?$
+                      type: string
+                    maxItems: 16
+                    type: array
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .enabled
+                  message: "clientPodLabels, clientNamespaces and metricsNamespaces need enabled: true"
+                  rule: >-
+                    self.enabled || self.clientPodLabels.size() + self.clientNamespaces.size() +
+                    self.metricsNamespaces.size() == 0
+              paused:
+                default: false
+                description: "Pauses reconciliation: the operator only updates the status and renews certificates. Mutable."
+                type: boolean
+              pdb:
+                default:
+                  enabled: true
+                description: The PodDisruptionBudget.
+                properties:
+                  enabled:
+                    default: true
+                    description: |-
+                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
+                      PDB only if its volume is local to a node.
+                    type: boolean
+                type: object
+              pods:
+                default:
+                  annotations: {}
+                  jobs: {}
+                  labels: {}
+                  nodeSelector: {}
+                  priorityClassName: ""
+                  rebalanceAfter: 10m
+                  resources:
+                    requests:
+                      cpu: 100m
+                      memory: 256Mi
+                  serviceAccount:
+                    annotations: {}
+                    labels: {}
+                    name: ""
+                  spread: Preferred
+                  tolerations: []
+                  topologyKeys:
+                  - topology.kubernetes.io/zone
+                  - kubernetes.io/hostname
+                description: |-
+                  Settings for the Pods of members, backups, restores and the archiver. Mutable; triggers a
+                  rolling restart.
+                properties:
+                  affinity:
+                    description: Affinity of the members, as in a PodSpec.
+                    nullable: true
+                    properties:
+                      nodeAffinity:
+                        description: Describes node affinity scheduling rules for the pod.
+                        properties:
+                          preferredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              The scheduler will prefer to schedule pods to nodes that satisfy the affinity
+                              expressions specified by this field, but it may choose a node that violates one or
+                              more of the expressions. The node that is most preferred is the one with the
+                              greatest sum of weights, i.e. for each node that meets all of the scheduling
+                              requirements (resource request, requiredDuringScheduling affinity expressions, etc.),
+                              compute a sum by iterating through the elements of this field and adding "weight"
+                              to the sum if the node matches the corresponding matchExpressions; the node(s)
+                              with the highest sum are the most preferred.
+                            items:
+                              description: >-
+                                An empty preferred scheduling term matches all objects with implicit weight 0
+                                (i.e. it's a no-op). A null preferred scheduling term matches no objects (i.e. is
+                                also a no-op).
+                              properties:
+                                preference:
+                                  description: A node selector term, associated with the corresponding weight.
+                                  properties:
+                                    matchExpressions:
+                                      description: A list of node selector requirements by node's labels.
+                                      items:
+                                        description: >-
+                                          A node selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: The label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              Represents a key's relationship to a set of values. Valid operators are In,
+                                              NotIn, Exists, DoesNotExist. Gt, and Lt.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              An array of string values. If the operator is In or NotIn, the values array
+                                              must be non-empty. If the operator is Exists or DoesNotExist, the values array must
+                                              be empty. If the operator is Gt or Lt, the values array must have a single
+                                              element, which will be interpreted as an integer. This array is replaced during a
+                                              strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchFields:
+                                      description: A list of node selector requirements by node's fields.
+                                      items:
+                                        description: >-
+                                          A node selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: The label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              Represents a key's relationship to a set of values. Valid operators are In,
+                                              NotIn, Exists, DoesNotExist. Gt, and Lt.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              An array of string values. If the operator is In or NotIn, the values array
+                                              must be non-empty. If the operator is Exists or DoesNotExist, the values array must
+                                              be empty. If the operator is Gt or Lt, the values array must have a single
+                                              element, which will be interpreted as an integer. This array is replaced during a
+                                              strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                  type: object
+                                weight:
+                                  description: >-
+                                    Weight associated with matching the corresponding nodeSelectorTerm, in the
+                                    range 1-100.
+                                  format: int32
+                                  maximum: 2147483647.0
+                                  minimum: -2147483648.0
+                                  type: integer
+                              required:
+                              - preference
+                              - weight
+                              type: object
+                            type: array
+                          requiredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              If the affinity requirements specified by this field are not met at scheduling
+                              time, the pod will not be scheduled onto the node. If the affinity requirements
+                              specified by this field cease to be met at some point during pod execution (e.g.
+                              due to an update), the system may or may not try to eventually evict the pod from
+                              its node.
+                            properties:
+                              nodeSelectorTerms:
+                                description: Required. A list of node selector terms. The terms are ORed.
+                                items:
+                                  description: >-
+                                    A null or empty node selector term matches no objects. The requirements of them
+                                    are ANDed. The TopologySelectorTerm type implements a subset of the
+                                    NodeSelectorTerm.
+                                  properties:
+                                    matchExpressions:
+                                      description: A list of node selector requirements by node's labels.
+                                      items:
+                                        description: >-
+                                          A node selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: The label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              Represents a key's relationship to a set of values. Valid operators are In,
+                                              NotIn, Exists, DoesNotExist. Gt, and Lt.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              An array of string values. If the operator is In or NotIn, the values array
+                                              must be non-empty. If the operator is Exists or DoesNotExist, the values array must
+                                              be empty. If the operator is Gt or Lt, the values array must have a single
+                                              element, which will be interpreted as an integer. This array is replaced during a
+                                              strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchFields:
+                                      description: A list of node selector requirements by node's fields.
+                                      items:
+                                        description: >-
+                                          A node selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: The label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              Represents a key's relationship to a set of values. Valid operators are In,
+                                              NotIn, Exists, DoesNotExist. Gt, and Lt.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              An array of string values. If the operator is In or NotIn, the values array
+                                              must be non-empty. If the operator is Exists or DoesNotExist, the values array must
+                                              be empty. If the operator is Gt or Lt, the values array must have a single
+                                              element, which will be interpreted as an integer. This array is replaced during a
+                                              strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                  type: object
+                                type: array
+                            required:
+                            - nodeSelectorTerms
+                            type: object
+                        type: object
+                      podAffinity:
+                        description: >-
+                          Describes pod affinity scheduling rules (e.g. co-locate this pod in the same
+                          node, zone, etc. as some other pod(s)).
+                        properties:
+                          preferredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              The scheduler will prefer to schedule pods to nodes that satisfy the affinity
+                              expressions specified by this field, but it may choose a node that violates one or
+                              more of the expressions. The node that is most preferred is the one with the
+                              greatest sum of weights, i.e. for each node that meets all of the scheduling
+                              requirements (resource request, requiredDuringScheduling affinity expressions, etc.),
+                              compute a sum by iterating through the elements of this field and adding "weight"
+                              to the sum if the node has pods which matches the corresponding podAffinityTerm;
+                              the node(s) with the highest sum are the most preferred.
+                            items:
+                              description: >-
+                                The weights of all of the matched WeightedPodAffinityTerm fields are added
+                                per-node to find the most preferred node(s)
+                              properties:
+                                podAffinityTerm:
+                                  description: Required. A pod affinity term, associated with the corresponding weight.
+                                  properties:
+                                    labelSelector:
+                                      description: >-
+                                        A label query over a set of resources, in this case pods. If it's null, this
+                                        PodAffinityTerm matches with no Pods.
+                                      properties:
+                                        matchExpressions:
+                                          description: >-
+                                            matchExpressions is a list of label selector requirements. The requirements are
+                                            ANDed.
+                                          items:
+                                            description: >-
+                                              A label selector requirement is a selector that contains values, a key, and an
+                                              operator that relates the key and values.
+                                            properties:
+                                              key:
+                                                description: key is the label key that the selector applies to.
+                                                type: string
+                                              operator:
+                                                description: >-
+                                                  operator represents a key's relationship to a set of values. Valid operators
+                                                  are In, NotIn, Exists and DoesNotExist.
+                                                type: string
+                                              values:
+                                                description: >-
+                                                  values is an array of string values. If the operator is In or NotIn, the values
+                                                  array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                                  array must be empty. This array is replaced during a strategic merge patch.
+                                                items:
+                                                  type: string
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            type: string
+                                          description: >-
+                                            matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                            matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                            "key", the operator is "In", and the values array contains only "value". The
+                                            requirements are ANDed.
+                                          type: object
+                                      type: object
+                                    matchLabelKeys:
+                                      description: >-
+                                        MatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                        into consideration. The keys are used to lookup values from the incoming pod
+                                        labels, those key-value labels are merged with `labelSelector` as `key in (value)` to
+                                        select the group of existing pods which pods will be taken into consideration for
+                                        the incoming pod's pod (anti) affinity. Keys that don't exist in the incoming pod
+                                        labels will be ignored. The default value is empty. The same key is forbidden to
+                                        exist in both matchLabelKeys and labelSelector. Also, matchLabelKeys cannot be
+                                        set when labelSelector isn't set.
+                                      items:
+                                        type: string
+                                      type: array
+                                    mismatchLabelKeys:
+                                      description: >-
+                                        MismatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                        into consideration. The keys are used to lookup values from the incoming pod
+                                        labels, those key-value labels are merged with `labelSelector` as `key notin
+                                        (value)` to select the group of existing pods which pods will be taken into
+                                        consideration for the incoming pod's pod (anti) affinity. Keys that don't exist in the
+                                        incoming pod labels will be ignored. The default value is empty. The same key is
+                                        forbidden to exist in both mismatchLabelKeys and labelSelector. Also, mismatchLabelKeys
+                                        cannot be set when labelSelector isn't set.
+                                      items:
+                                        type: string
+                                      type: array
+                                    namespaceSelector:
+                                      description: >-
+                                        A label query over the set of namespaces that the term applies to. The term is
+                                        applied to the union of the namespaces selected by this field and the ones listed
+                                        in the namespaces field. null selector and null or empty namespaces list means
+                                        "this pod's namespace". An empty selector ({}) matches all namespaces.
+                                      properties:
+                                        matchExpressions:
+                                          description: >-
+                                            matchExpressions is a list of label selector requirements. The requirements are
+                                            ANDed.
+                                          items:
+                                            description: >-
+                                              A label selector requirement is a selector that contains values, a key, and an
+                                              operator that relates the key and values.
+                                            properties:
+                                              key:
+                                                description: key is the label key that the selector applies to.
+                                                type: string
+                                              operator:
+                                                description: >-
+                                                  operator represents a key's relationship to a set of values. Valid operators
+                                                  are In, NotIn, Exists and DoesNotExist.
+                                                type: string
+                                              values:
+                                                description: >-
+                                                  values is an array of string values. If the operator is In or NotIn, the values
+                                                  array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                                  array must be empty. This array is replaced during a strategic merge patch.
+                                                items:
+                                                  type: string
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            type: string
+                                          description: >-
+                                            matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                            matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                            "key", the operator is "In", and the values array contains only "value". The
+                                            requirements are ANDed.
+                                          type: object
+                                      type: object
+                                    namespaces:
+                                      description: >-
+                                        namespaces specifies a static list of namespace names that the term applies to.
+                                        The term is applied to the union of the namespaces listed in this field and the
+                                        ones selected by namespaceSelector. null or empty namespaces list and null
+                                        namespaceSelector means "this pod's namespace".
+                                      items:
+                                        type: string
+                                      type: array
+                                    topologyKey:
+                                      description: >-
+                                        This pod should be co-located (affinity) or not co-located (anti-affinity) with
+                                        the pods matching the labelSelector in the specified namespaces, where
+                                        co-located is defined as running on a node whose value of the label with key topologyKey
+                                        matches that of any node on which any of the selected pods is running. Empty
+                                        topologyKey is not allowed.
+                                      type: string
+                                  required:
+                                  - topologyKey
+                                  type: object
+                                weight:
+                                  description: >-
+                                    weight associated with matching the corresponding podAffinityTerm, in the range
+                                    1-100.
+                                  format: int32
+                                  maximum: 2147483647.0
+                                  minimum: -2147483648.0
+                                  type: integer
+                              required:
+                              - podAffinityTerm
+                              - weight
+                              type: object
+                            type: array
+                          requiredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              If the affinity requirements specified by this field are not met at scheduling
+                              time, the pod will not be scheduled onto the node. If the affinity requirements
+                              specified by this field cease to be met at some point during pod execution (e.g.
+                              due to a pod label update), the system may or may not try to eventually evict the
+                              pod from its node. When there are multiple elements, the lists of nodes
+                              corresponding to each podAffinityTerm are intersected, i.e. all terms must be satisfied.
+                            items:
+                              description: >-
+                                Defines a set of pods (namely those matching the labelSelector relative to the
+                                given namespace(s)) that this pod should be co-located (affinity) or not
+                                co-located (anti-affinity) with, where co-located is defined as running on a node whose
+                                value of the label with key <topologyKey> matches that of any node on which a pod
+                                of the set of pods is running
+                              properties:
+                                labelSelector:
+                                  description: >-
+                                    A label query over a set of resources, in this case pods. If it's null, this
+                                    PodAffinityTerm matches with no Pods.
+                                  properties:
+                                    matchExpressions:
+                                      description: >-
+                                        matchExpressions is a list of label selector requirements. The requirements are
+                                        ANDed.
+                                      items:
+                                        description: >-
+                                          A label selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: key is the label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              operator represents a key's relationship to a set of values. Valid operators
+                                              are In, NotIn, Exists and DoesNotExist.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              values is an array of string values. If the operator is In or NotIn, the values
+                                              array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                              array must be empty. This array is replaced during a strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      description: >-
+                                        matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                        matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                        "key", the operator is "In", and the values array contains only "value". The
+                                        requirements are ANDed.
+                                      type: object
+                                  type: object
+                                matchLabelKeys:
+                                  description: >-
+                                    MatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                    into consideration. The keys are used to lookup values from the incoming pod
+                                    labels, those key-value labels are merged with `labelSelector` as `key in (value)` to
+                                    select the group of existing pods which pods will be taken into consideration for
+                                    the incoming pod's pod (anti) affinity. Keys that don't exist in the incoming pod
+                                    labels will be ignored. The default value is empty. The same key is forbidden to
+                                    exist in both matchLabelKeys and labelSelector. Also, matchLabelKeys cannot be
+                                    set when labelSelector isn't set.
+                                  items:
+                                    type: string
+                                  type: array
+                                mismatchLabelKeys:
+                                  description: >-
+                                    MismatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                    into consideration. The keys are used to lookup values from the incoming pod
+                                    labels, those key-value labels are merged with `labelSelector` as `key notin
+                                    (value)` to select the group of existing pods which pods will be taken into
+                                    consideration for the incoming pod's pod (anti) affinity. Keys that don't exist in the
+                                    incoming pod labels will be ignored. The default value is empty. The same key is
+                                    forbidden to exist in both mismatchLabelKeys and labelSelector. Also, mismatchLabelKeys
+                                    cannot be set when labelSelector isn't set.
+                                  items:
+                                    type: string
+                                  type: array
+                                namespaceSelector:
+                                  description: >-
+                                    A label query over the set of namespaces that the term applies to. The term is
+                                    applied to the union of the namespaces selected by this field and the ones listed
+                                    in the namespaces field. null selector and null or empty namespaces list means
+                                    "this pod's namespace". An empty selector ({}) matches all namespaces.
+                                  properties:
+                                    matchExpressions:
+                                      description: >-
+                                        matchExpressions is a list of label selector requirements. The requirements are
+                                        ANDed.
+                                      items:
+                                        description: >-
+                                          A label selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: key is the label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              operator represents a key's relationship to a set of values. Valid operators
+                                              are In, NotIn, Exists and DoesNotExist.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              values is an array of string values. If the operator is In or NotIn, the values
+                                              array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                              array must be empty. This array is replaced during a strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      description: >-
+                                        matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                        matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                        "key", the operator is "In", and the values array contains only "value". The
+                                        requirements are ANDed.
+                                      type: object
+                                  type: object
+                                namespaces:
+                                  description: >-
+                                    namespaces specifies a static list of namespace names that the term applies to.
+                                    The term is applied to the union of the namespaces listed in this field and the
+                                    ones selected by namespaceSelector. null or empty namespaces list and null
+                                    namespaceSelector means "this pod's namespace".
+                                  items:
+                                    type: string
+                                  type: array
+                                topologyKey:
+                                  description: >-
+                                    This pod should be co-located (affinity) or not co-located (anti-affinity) with
+                                    the pods matching the labelSelector in the specified namespaces, where
+                                    co-located is defined as running on a node whose value of the label with key topologyKey
+                                    matches that of any node on which any of the selected pods is running. Empty
+                                    topologyKey is not allowed.
+                                  type: string
+                              required:
+                              - topologyKey
+                              type: object
+                            type: array
+                        type: object
+                      podAntiAffinity:
+                        description: >-
+                          Describes pod anti-affinity scheduling rules (e.g. avoid putting this pod in
+                          the same node, zone, etc. as some other pod(s)).
+                        properties:
+                          preferredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              The scheduler will prefer to schedule pods to nodes that satisfy the
+                              anti-affinity expressions specified by this field, but it may choose a node that violates
+                              one or more of the expressions. The node that is most preferred is the one with
+                              the greatest sum of weights, i.e. for each node that meets all of the scheduling
+                              requirements (resource request, requiredDuringScheduling anti-affinity expressions,
+                              etc.), compute a sum by iterating through the elements of this field and adding
+                              "weight" to the sum if the node has pods which matches the corresponding
+                              podAffinityTerm; the node(s) with the highest sum are the most preferred.
+                            items:
+                              description: >-
+                                The weights of all of the matched WeightedPodAffinityTerm fields are added
+                                per-node to find the most preferred node(s)
+                              properties:
+                                podAffinityTerm:
+                                  description: Required. A pod affinity term, associated with the corresponding weight.
+                                  properties:
+                                    labelSelector:
+                                      description: >-
+                                        A label query over a set of resources, in this case pods. If it's null, this
+                                        PodAffinityTerm matches with no Pods.
+                                      properties:
+                                        matchExpressions:
+                                          description: >-
+                                            matchExpressions is a list of label selector requirements. The requirements are
+                                            ANDed.
+                                          items:
+                                            description: >-
+                                              A label selector requirement is a selector that contains values, a key, and an
+                                              operator that relates the key and values.
+                                            properties:
+                                              key:
+                                                description: key is the label key that the selector applies to.
+                                                type: string
+                                              operator:
+                                                description: >-
+                                                  operator represents a key's relationship to a set of values. Valid operators
+                                                  are In, NotIn, Exists and DoesNotExist.
+                                                type: string
+                                              values:
+                                                description: >-
+                                                  values is an array of string values. If the operator is In or NotIn, the values
+                                                  array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                                  array must be empty. This array is replaced during a strategic merge patch.
+                                                items:
+                                                  type: string
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            type: string
+                                          description: >-
+                                            matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                            matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                            "key", the operator is "In", and the values array contains only "value". The
+                                            requirements are ANDed.
+                                          type: object
+                                      type: object
+                                    matchLabelKeys:
+                                      description: >-
+                                        MatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                        into consideration. The keys are used to lookup values from the incoming pod
+                                        labels, those key-value labels are merged with `labelSelector` as `key in (value)` to
+                                        select the group of existing pods which pods will be taken into consideration for
+                                        the incoming pod's pod (anti) affinity. Keys that don't exist in the incoming pod
+                                        labels will be ignored. The default value is empty. The same key is forbidden to
+                                        exist in both matchLabelKeys and labelSelector. Also, matchLabelKeys cannot be
+                                        set when labelSelector isn't set.
+                                      items:
+                                        type: string
+                                      type: array
+                                    mismatchLabelKeys:
+                                      description: >-
+                                        MismatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                        into consideration. The keys are used to lookup values from the incoming pod
+                                        labels, those key-value labels are merged with `labelSelector` as `key notin
+                                        (value)` to select the group of existing pods which pods will be taken into
+                                        consideration for the incoming pod's pod (anti) affinity. Keys that don't exist in the
+                                        incoming pod labels will be ignored. The default value is empty. The same key is
+                                        forbidden to exist in both mismatchLabelKeys and labelSelector. Also, mismatchLabelKeys
+                                        cannot be set when labelSelector isn't set.
+                                      items:
+                                        type: string
+                                      type: array
+                                    namespaceSelector:
+                                      description: >-
+                                        A label query over the set of namespaces that the term applies to. The term is
+                                        applied to the union of the namespaces selected by this field and the ones listed
+                                        in the namespaces field. null selector and null or empty namespaces list means
+                                        "this pod's namespace". An empty selector ({}) matches all namespaces.
+                                      properties:
+                                        matchExpressions:
+                                          description: >-
+                                            matchExpressions is a list of label selector requirements. The requirements are
+                                            ANDed.
+                                          items:
+                                            description: >-
+                                              A label selector requirement is a selector that contains values, a key, and an
+                                              operator that relates the key and values.
+                                            properties:
+                                              key:
+                                                description: key is the label key that the selector applies to.
+                                                type: string
+                                              operator:
+                                                description: >-
+                                                  operator represents a key's relationship to a set of values. Valid operators
+                                                  are In, NotIn, Exists and DoesNotExist.
+                                                type: string
+                                              values:
+                                                description: >-
+                                                  values is an array of string values. If the operator is In or NotIn, the values
+                                                  array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                                  array must be empty. This array is replaced during a strategic merge patch.
+                                                items:
+                                                  type: string
+                                                type: array
+                                            required:
+                                            - key
+                                            - operator
+                                            type: object
+                                          type: array
+                                        matchLabels:
+                                          additionalProperties:
+                                            type: string
+                                          description: >-
+                                            matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                            matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                            "key", the operator is "In", and the values array contains only "value". The
+                                            requirements are ANDed.
+                                          type: object
+                                      type: object
+                                    namespaces:
+                                      description: >-
+                                        namespaces specifies a static list of namespace names that the term applies to.
+                                        The term is applied to the union of the namespaces listed in this field and the
+                                        ones selected by namespaceSelector. null or empty namespaces list and null
+                                        namespaceSelector means "this pod's namespace".
+                                      items:
+                                        type: string
+                                      type: array
+                                    topologyKey:
+                                      description: >-
+                                        This pod should be co-located (affinity) or not co-located (anti-affinity) with
+                                        the pods matching the labelSelector in the specified namespaces, where
+                                        co-located is defined as running on a node whose value of the label with key topologyKey
+                                        matches that of any node on which any of the selected pods is running. Empty
+                                        topologyKey is not allowed.
+                                      type: string
+                                  required:
+                                  - topologyKey
+                                  type: object
+                                weight:
+                                  description: >-
+                                    weight associated with matching the corresponding podAffinityTerm, in the range
+                                    1-100.
+                                  format: int32
+                                  maximum: 2147483647.0
+                                  minimum: -2147483648.0
+                                  type: integer
+                              required:
+                              - podAffinityTerm
+                              - weight
+                              type: object
+                            type: array
+                          requiredDuringSchedulingIgnoredDuringExecution:
+                            description: >-
+                              If the anti-affinity requirements specified by this field are not met at
+                              scheduling time, the pod will not be scheduled onto the node. If the anti-affinity
+                              requirements specified by this field cease to be met at some point during pod
+                              execution (e.g. due to a pod label update), the system may or may not try to eventually
+                              evict the pod from its node. When there are multiple elements, the lists of nodes
+                              corresponding to each podAffinityTerm are intersected, i.e. all terms must be
+                              satisfied.
+                            items:
+                              description: >-
+                                Defines a set of pods (namely those matching the labelSelector relative to the
+                                given namespace(s)) that this pod should be co-located (affinity) or not
+                                co-located (anti-affinity) with, where co-located is defined as running on a node whose
+                                value of the label with key <topologyKey> matches that of any node on which a pod
+                                of the set of pods is running
+                              properties:
+                                labelSelector:
+                                  description: >-
+                                    A label query over a set of resources, in this case pods. If it's null, this
+                                    PodAffinityTerm matches with no Pods.
+                                  properties:
+                                    matchExpressions:
+                                      description: >-
+                                        matchExpressions is a list of label selector requirements. The requirements are
+                                        ANDed.
+                                      items:
+                                        description: >-
+                                          A label selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: key is the label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              operator represents a key's relationship to a set of values. Valid operators
+                                              are In, NotIn, Exists and DoesNotExist.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              values is an array of string values. If the operator is In or NotIn, the values
+                                              array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                              array must be empty. This array is replaced during a strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      description: >-
+                                        matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                        matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                        "key", the operator is "In", and the values array contains only "value". The
+                                        requirements are ANDed.
+                                      type: object
+                                  type: object
+                                matchLabelKeys:
+                                  description: >-
+                                    MatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                    into consideration. The keys are used to lookup values from the incoming pod
+                                    labels, those key-value labels are merged with `labelSelector` as `key in (value)` to
+                                    select the group of existing pods which pods will be taken into consideration for
+                                    the incoming pod's pod (anti) affinity. Keys that don't exist in the incoming pod
+                                    labels will be ignored. The default value is empty. The same key is forbidden to
+                                    exist in both matchLabelKeys and labelSelector. Also, matchLabelKeys cannot be
+                                    set when labelSelector isn't set.
+                                  items:
+                                    type: string
+                                  type: array
+                                mismatchLabelKeys:
+                                  description: >-
+                                    MismatchLabelKeys is a set of pod label keys to select which pods will be taken
+                                    into consideration. The keys are used to lookup values from the incoming pod
+                                    labels, those key-value labels are merged with `labelSelector` as `key notin
+                                    (value)` to select the group of existing pods which pods will be taken into
+                                    consideration for the incoming pod's pod (anti) affinity. Keys that don't exist in the
+                                    incoming pod labels will be ignored. The default value is empty. The same key is
+                                    forbidden to exist in both mismatchLabelKeys and labelSelector. Also, mismatchLabelKeys
+                                    cannot be set when labelSelector isn't set.
+                                  items:
+                                    type: string
+                                  type: array
+                                namespaceSelector:
+                                  description: >-
+                                    A label query over the set of namespaces that the term applies to. The term is
+                                    applied to the union of the namespaces selected by this field and the ones listed
+                                    in the namespaces field. null selector and null or empty namespaces list means
+                                    "this pod's namespace". An empty selector ({}) matches all namespaces.
+                                  properties:
+                                    matchExpressions:
+                                      description: >-
+                                        matchExpressions is a list of label selector requirements. The requirements are
+                                        ANDed.
+                                      items:
+                                        description: >-
+                                          A label selector requirement is a selector that contains values, a key, and an
+                                          operator that relates the key and values.
+                                        properties:
+                                          key:
+                                            description: key is the label key that the selector applies to.
+                                            type: string
+                                          operator:
+                                            description: >-
+                                              operator represents a key's relationship to a set of values. Valid operators
+                                              are In, NotIn, Exists and DoesNotExist.
+                                            type: string
+                                          values:
+                                            description: >-
+                                              values is an array of string values. If the operator is In or NotIn, the values
+                                              array must be non-empty. If the operator is Exists or DoesNotExist, the values
+                                              array must be empty. This array is replaced during a strategic merge patch.
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      description: >-
+                                        matchLabels is a map of {key,value} pairs. A single {key,value} in the
+                                        matchLabels map is equivalent to an element of matchExpressions, whose key field is
+                                        "key", the operator is "In", and the values array contains only "value". The
+                                        requirements are ANDed.
+                                      type: object
+                                  type: object
+                                namespaces:
+                                  description: >-
+                                    namespaces specifies a static list of namespace names that the term applies to.
+                                    The term is applied to the union of the namespaces listed in this field and the
+                                    ones selected by namespaceSelector. null or empty namespaces list and null
+                                    namespaceSelector means "this pod's namespace".
+                                  items:
+                                    type: string
+                                  type: array
+                                topologyKey:
+                                  description: >-
+                                    This pod should be co-located (affinity) or not co-located (anti-affinity) with
+                                    the pods matching the labelSelector in the specified namespaces, where
+                                    co-located is defined as running on a node whose value of the label with key topologyKey
+                                    matches that of any node on which any of the selected pods is running. Empty
+                                    topologyKey is not allowed.
+                                  type: string
+                              required:
+                              - topologyKey
+                              type: object
+                            type: array
+                        type: object
+                    type: object
+                  annotations:
                     additionalProperties:
                       type: string
-                    description: Node selector. Defaults to that of the members.
-                    nullable: true
+                    default: {}
+                    description: Additional annotations of all Pods, for example to opt out of a service mesh.
+                    maxProperties: 64
                     type: object
-                  resources:
-                    description: >-
-                      CPU and memory. Defaults to a member's limits with small requests, so the Pods
-                      fit next to members.
+                    x-kubernetes-validations:
+                    - message: the operator sets the annotations metastore.io/*
+                      rule: >-
+                        self.all(key, !key.startsWith('metastore.io/') || key ==
+                        'metastore.io/restarted-at')
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  jobs:
+                    default: {}
+                    description: |-
+                      Where backup Pods and archiver Pods differ from members. The first member of a restored cluster
+                      also uses `resources` and `scratch` during the restore. A change restarts no member.
+                    properties:
+                      nodeSelector:
+                        additionalProperties:
+                          maxLength: 63
+                          pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                          type: string
+                        description: Node selector. Defaults to that of the members.
+                        maxProperties: 64
+                        type: object
+                        x-kubernetes-validations:
+                        - message: keys must be valid in a label, such as example.com/team
+                          rule: >-
+                            self.all(key,
+                            key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                      resources:
+                        description: >-
+                          CPU and memory. Defaults to a member's limits with small requests, so the Pods
+                          fit next to members.
+                        nullable: true
+                        properties:
+                          claims:
+                            description: |-
+                              Claims lists the names of resources, defined in spec.resourceClaims, that are used by this container.
+
+                              This is an alpha field and requires enabling the DynamicResourceAllocation feature gate.
+
+                              This field is immutable. It can only be set for containers.
+                            items:
+                              description: ResourceClaim references one entry in PodSpec.ResourceClaims.
+                              properties:
+                                name:
+                                  description: >-
+                                    Name must match the name of one entry in pod.spec.resourceClaims of the Pod
+                                    where this field is used. It makes that resource available inside a container.
+                                  type: string
+                                request:
+                                  description: >-
+                                    Request is the name chosen for a request in the referenced claim. If empty,
+                                    everything from the claim is made available, otherwise only the result of this
+                                    request.
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          limits:
+                            additionalProperties:
+                              pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            description: "Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
+                            type: object
+                          requests:
+                            additionalProperties:
+                              pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            description: "Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
+                            type: object
+                        type: object
+                      scratch:
+                        description: A volume for temporary data. Defaults to the node's disk.
+                        nullable: true
+                        properties:
+                          size:
+                            description: "Volume size. Verification needs room for the snapshot and the restored data: twice the largest database."
+                            maxLength: 32
+                            pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                            type: string
+                          storageClassName:
+                            description: Storage class. If unset, the Kubernetes default is used.
+                            maxLength: 253
+                            nullable: true
+                            pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
+                            type: string
+                        required:
+                        - size
+                        type: object
+                      tolerations:
+                        description: Tolerations. Defaults to those of the members.
+                        items:
+                          description: >-
+                            The pod this Toleration is attached to tolerates any taint that matches the
+                            triple <key,value,effect> using the matching operator <operator>.
+                          properties:
+                            effect:
+                              description: >-
+                                Effect indicates the taint effect to match. Empty means match all taint
+                                effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
+                              type: string
+                            key:
+                              description: >-
+                                Key is the taint key that the toleration applies to. Empty means match all
+                                taint keys. If the key is empty, operator must be Exists; this combination means to
+                                match all values and all keys.
+                              type: string
+                            operator:
+                              description: >-
+                                Operator represents a key's relationship to the value. Valid operators are
+                                Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
+                                that a pod can tolerate all taints of a particular category.
+                              type: string
+                            tolerationSeconds:
+                              description: >-
+                                TolerationSeconds represents the period of time the toleration (which must be
+                                of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
+                                default, it is not set, which means tolerate the taint forever (do not evict). Zero
+                                and negative values will be treated as 0 (evict immediately) by the system.
+                              format: int64
+                              type: integer
+                            value:
+                              description: >-
+                                Value is the taint value the toleration matches to. If the operator is Exists,
+                                the value should be empty, otherwise just a regular string.
+                              type: string
+                          type: object
+                        maxItems: 32
+                        nullable: true
+                        type: array
+                    type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: Additional labels of all Pods.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        the operator sets the labels metastore.io/* and app.kubernetes.io/name,
+                        instance, component, part-of and managed-by
+                      rule: >-
+                        self.all(key,
+                        !key.matches(r'^(metastore\.io/.*|app\.kubernetes\.io/(name|instance|component|part-of|managed-by))$'))
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  nodeSelector:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: Node selector of all Pods.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  overlay:
+                    description: |-
+                      A partial PodTemplateSpec that is merged into the members' template, for settings that have no
+                      field here. The server's container is named `metastore`.
                     nullable: true
+                    properties:
+                      metadata:
+                        properties:
+                          annotations:
+                            additionalProperties:
+                              type: string
+                            type: object
+                          labels:
+                            additionalProperties:
+                              type: string
+                            type: object
+                        type: object
+                      spec:
+                        properties:
+                          activeDeadlineSeconds:
+                            format: int64
+                            type: integer
+                          affinity:
+                            properties:
+                              nodeAffinity:
+                                properties:
+                                  preferredDuringSchedulingIgnoredDuringExecution:
+                                    items:
+                                      properties:
+                                        preference:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchFields:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                          type: object
+                                        weight:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                      required:
+                                      - preference
+                                      - weight
+                                      type: object
+                                    type: array
+                                  requiredDuringSchedulingIgnoredDuringExecution:
+                                    properties:
+                                      nodeSelectorTerms:
+                                        items:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchFields:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                          type: object
+                                        type: array
+                                    required:
+                                    - nodeSelectorTerms
+                                    type: object
+                                type: object
+                              podAffinity:
+                                properties:
+                                  preferredDuringSchedulingIgnoredDuringExecution:
+                                    items:
+                                      properties:
+                                        podAffinityTerm:
+                                          properties:
+                                            labelSelector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            matchLabelKeys:
+                                              items:
+                                                type: string
+                                              type: array
+                                            mismatchLabelKeys:
+                                              items:
+                                                type: string
+                                              type: array
+                                            namespaceSelector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            namespaces:
+                                              items:
+                                                type: string
+                                              type: array
+                                            topologyKey:
+                                              type: string
+                                          required:
+                                          - topologyKey
+                                          type: object
+                                        weight:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                      required:
+                                      - podAffinityTerm
+                                      - weight
+                                      type: object
+                                    type: array
+                                  requiredDuringSchedulingIgnoredDuringExecution:
+                                    items:
+                                      properties:
+                                        labelSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          type: object
+                                        matchLabelKeys:
+                                          items:
+                                            type: string
+                                          type: array
+                                        mismatchLabelKeys:
+                                          items:
+                                            type: string
+                                          type: array
+                                        namespaceSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          type: object
+                                        namespaces:
+                                          items:
+                                            type: string
+                                          type: array
+                                        topologyKey:
+                                          type: string
+                                      required:
+                                      - topologyKey
+                                      type: object
+                                    type: array
+                                type: object
+                              podAntiAffinity:
+                                properties:
+                                  preferredDuringSchedulingIgnoredDuringExecution:
+                                    items:
+                                      properties:
+                                        podAffinityTerm:
+                                          properties:
+                                            labelSelector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            matchLabelKeys:
+                                              items:
+                                                type: string
+                                              type: array
+                                            mismatchLabelKeys:
+                                              items:
+                                                type: string
+                                              type: array
+                                            namespaceSelector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            namespaces:
+                                              items:
+                                                type: string
+                                              type: array
+                                            topologyKey:
+                                              type: string
+                                          required:
+                                          - topologyKey
+                                          type: object
+                                        weight:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                      required:
+                                      - podAffinityTerm
+                                      - weight
+                                      type: object
+                                    type: array
+                                  requiredDuringSchedulingIgnoredDuringExecution:
+                                    items:
+                                      properties:
+                                        labelSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          type: object
+                                        matchLabelKeys:
+                                          items:
+                                            type: string
+                                          type: array
+                                        mismatchLabelKeys:
+                                          items:
+                                            type: string
+                                          type: array
+                                        namespaceSelector:
+                                          properties:
+                                            matchExpressions:
+                                              items:
+                                                properties:
+                                                  key:
+                                                    type: string
+                                                  operator:
+                                                    type: string
+                                                  values:
+                                                    items:
+                                                      type: string
+                                                    type: array
+                                                required:
+                                                - key
+                                                - operator
+                                                type: object
+                                              type: array
+                                            matchLabels:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          type: object
+                                        namespaces:
+                                          items:
+                                            type: string
+                                          type: array
+                                        topologyKey:
+                                          type: string
+                                      required:
+                                      - topologyKey
+                                      type: object
+                                    type: array
+                                type: object
+                            type: object
+                          automountServiceAccountToken:
+                            type: boolean
+                          containers:
+                            items:
+                              properties:
+                                args:
+                                  items:
+                                    type: string
+                                  type: array
+                                command:
+                                  items:
+                                    type: string
+                                  type: array
+                                env:
+                                  items:
+                                    properties:
+                                      name:
+                                        type: string
+                                      value:
+                                        type: string
+                                      valueFrom:
+                                        properties:
+                                          configMapKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                          fieldRef:
+                                            properties:
+                                              apiVersion:
+                                                type: string
+                                              fieldPath:
+                                                type: string
+                                            required:
+                                            - fieldPath
+                                            type: object
+                                          resourceFieldRef:
+                                            properties:
+                                              containerName:
+                                                type: string
+                                              divisor:
+                                                nullable: true
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
+                                              resource:
+                                                type: string
+                                            required:
+                                            - resource
+                                            type: object
+                                          secretKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                        type: object
+                                    required:
+                                    - name
+                                    type: object
+                                  type: array
+                                envFrom:
+                                  items:
+                                    properties:
+                                      configMapRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                      prefix:
+                                        type: string
+                                      secretRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                    type: object
+                                  type: array
+                                image:
+                                  type: string
+                                imagePullPolicy:
+                                  type: string
+                                lifecycle:
+                                  properties:
+                                    postStart:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    preStop:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    stopSignal:
+                                      type: string
+                                  type: object
+                                livenessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                name:
+                                  type: string
+                                ports:
+                                  items:
+                                    properties:
+                                      containerPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      hostIP:
+                                        type: string
+                                      hostPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      name:
+                                        type: string
+                                      protocol:
+                                        type: string
+                                    required:
+                                    - containerPort
+                                    type: object
+                                  type: array
+                                readinessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                resizePolicy:
+                                  items:
+                                    properties:
+                                      resourceName:
+                                        type: string
+                                      restartPolicy:
+                                        type: string
+                                    required:
+                                    - resourceName
+                                    - restartPolicy
+                                    type: object
+                                  type: array
+                                resources:
+                                  properties:
+                                    claims:
+                                      items:
+                                        properties:
+                                          name:
+                                            type: string
+                                          request:
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      type: array
+                                    limits:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                    requests:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                  type: object
+                                restartPolicy:
+                                  type: string
+                                securityContext:
+                                  properties:
+                                    allowPrivilegeEscalation:
+                                      type: boolean
+                                    appArmorProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    capabilities:
+                                      properties:
+                                        add:
+                                          items:
+                                            type: string
+                                          type: array
+                                        drop:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    privileged:
+                                      type: boolean
+                                    procMount:
+                                      type: string
+                                    readOnlyRootFilesystem:
+                                      type: boolean
+                                    runAsGroup:
+                                      format: int64
+                                      type: integer
+                                    runAsNonRoot:
+                                      type: boolean
+                                    runAsUser:
+                                      format: int64
+                                      type: integer
+                                    seLinuxOptions:
+                                      properties:
+                                        level:
+                                          type: string
+                                        role:
+                                          type: string
+                                        type:
+                                          type: string
+                                        user:
+                                          type: string
+                                      type: object
+                                    seccompProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    windowsOptions:
+                                      properties:
+                                        gmsaCredentialSpec:
+                                          type: string
+                                        gmsaCredentialSpecName:
+                                          type: string
+                                        hostProcess:
+                                          type: boolean
+                                        runAsUserName:
+                                          type: string
+                                      type: object
+                                  type: object
+                                startupProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                stdin:
+                                  type: boolean
+                                stdinOnce:
+                                  type: boolean
+                                terminationMessagePath:
+                                  type: string
+                                terminationMessagePolicy:
+                                  type: string
+                                tty:
+                                  type: boolean
+                                volumeDevices:
+                                  items:
+                                    properties:
+                                      devicePath:
+                                        type: string
+                                      name:
+                                        type: string
+                                    required:
+                                    - devicePath
+                                    - name
+                                    type: object
+                                  type: array
+                                volumeMounts:
+                                  items:
+                                    properties:
+                                      mountPath:
+                                        type: string
+                                      mountPropagation:
+                                        type: string
+                                      name:
+                                        type: string
+                                      readOnly:
+                                        type: boolean
+                                      recursiveReadOnly:
+                                        type: string
+                                      subPath:
+                                        type: string
+                                      subPathExpr:
+                                        type: string
+                                    required:
+                                    - mountPath
+                                    - name
+                                    type: object
+                                  type: array
+                                workingDir:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          dnsConfig:
+                            properties:
+                              nameservers:
+                                items:
+                                  type: string
+                                type: array
+                              options:
+                                items:
+                                  properties:
+                                    name:
+                                      type: string
+                                    value:
+                                      type: string
+                                  type: object
+                                type: array
+                              searches:
+                                items:
+                                  type: string
+                                type: array
+                            type: object
+                          dnsPolicy:
+                            type: string
+                          enableServiceLinks:
+                            type: boolean
+                          ephemeralContainers:
+                            items:
+                              properties:
+                                args:
+                                  items:
+                                    type: string
+                                  type: array
+                                command:
+                                  items:
+                                    type: string
+                                  type: array
+                                env:
+                                  items:
+                                    properties:
+                                      name:
+                                        type: string
+                                      value:
+                                        type: string
+                                      valueFrom:
+                                        properties:
+                                          configMapKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                          fieldRef:
+                                            properties:
+                                              apiVersion:
+                                                type: string
+                                              fieldPath:
+                                                type: string
+                                            required:
+                                            - fieldPath
+                                            type: object
+                                          resourceFieldRef:
+                                            properties:
+                                              containerName:
+                                                type: string
+                                              divisor:
+                                                nullable: true
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
+                                              resource:
+                                                type: string
+                                            required:
+                                            - resource
+                                            type: object
+                                          secretKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                        type: object
+                                    required:
+                                    - name
+                                    type: object
+                                  type: array
+                                envFrom:
+                                  items:
+                                    properties:
+                                      configMapRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                      prefix:
+                                        type: string
+                                      secretRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                    type: object
+                                  type: array
+                                image:
+                                  type: string
+                                imagePullPolicy:
+                                  type: string
+                                lifecycle:
+                                  properties:
+                                    postStart:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    preStop:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    stopSignal:
+                                      type: string
+                                  type: object
+                                livenessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                name:
+                                  type: string
+                                ports:
+                                  items:
+                                    properties:
+                                      containerPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      hostIP:
+                                        type: string
+                                      hostPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      name:
+                                        type: string
+                                      protocol:
+                                        type: string
+                                    required:
+                                    - containerPort
+                                    type: object
+                                  type: array
+                                readinessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                resizePolicy:
+                                  items:
+                                    properties:
+                                      resourceName:
+                                        type: string
+                                      restartPolicy:
+                                        type: string
+                                    required:
+                                    - resourceName
+                                    - restartPolicy
+                                    type: object
+                                  type: array
+                                resources:
+                                  properties:
+                                    claims:
+                                      items:
+                                        properties:
+                                          name:
+                                            type: string
+                                          request:
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      type: array
+                                    limits:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                    requests:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                  type: object
+                                restartPolicy:
+                                  type: string
+                                securityContext:
+                                  properties:
+                                    allowPrivilegeEscalation:
+                                      type: boolean
+                                    appArmorProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    capabilities:
+                                      properties:
+                                        add:
+                                          items:
+                                            type: string
+                                          type: array
+                                        drop:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    privileged:
+                                      type: boolean
+                                    procMount:
+                                      type: string
+                                    readOnlyRootFilesystem:
+                                      type: boolean
+                                    runAsGroup:
+                                      format: int64
+                                      type: integer
+                                    runAsNonRoot:
+                                      type: boolean
+                                    runAsUser:
+                                      format: int64
+                                      type: integer
+                                    seLinuxOptions:
+                                      properties:
+                                        level:
+                                          type: string
+                                        role:
+                                          type: string
+                                        type:
+                                          type: string
+                                        user:
+                                          type: string
+                                      type: object
+                                    seccompProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    windowsOptions:
+                                      properties:
+                                        gmsaCredentialSpec:
+                                          type: string
+                                        gmsaCredentialSpecName:
+                                          type: string
+                                        hostProcess:
+                                          type: boolean
+                                        runAsUserName:
+                                          type: string
+                                      type: object
+                                  type: object
+                                startupProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                stdin:
+                                  type: boolean
+                                stdinOnce:
+                                  type: boolean
+                                targetContainerName:
+                                  type: string
+                                terminationMessagePath:
+                                  type: string
+                                terminationMessagePolicy:
+                                  type: string
+                                tty:
+                                  type: boolean
+                                volumeDevices:
+                                  items:
+                                    properties:
+                                      devicePath:
+                                        type: string
+                                      name:
+                                        type: string
+                                    required:
+                                    - devicePath
+                                    - name
+                                    type: object
+                                  type: array
+                                volumeMounts:
+                                  items:
+                                    properties:
+                                      mountPath:
+                                        type: string
+                                      mountPropagation:
+                                        type: string
+                                      name:
+                                        type: string
+                                      readOnly:
+                                        type: boolean
+                                      recursiveReadOnly:
+                                        type: string
+                                      subPath:
+                                        type: string
+                                      subPathExpr:
+                                        type: string
+                                    required:
+                                    - mountPath
+                                    - name
+                                    type: object
+                                  type: array
+                                workingDir:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          hostAliases:
+                            items:
+                              properties:
+                                hostnames:
+                                  items:
+                                    type: string
+                                  type: array
+                                ip:
+                                  type: string
+                              required:
+                              - ip
+                              type: object
+                            type: array
+                          hostIPC:
+                            type: boolean
+                          hostNetwork:
+                            type: boolean
+                          hostPID:
+                            type: boolean
+                          hostUsers:
+                            type: boolean
+                          hostname:
+                            type: string
+                          imagePullSecrets:
+                            items:
+                              properties:
+                                name:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          initContainers:
+                            items:
+                              properties:
+                                args:
+                                  items:
+                                    type: string
+                                  type: array
+                                command:
+                                  items:
+                                    type: string
+                                  type: array
+                                env:
+                                  items:
+                                    properties:
+                                      name:
+                                        type: string
+                                      value:
+                                        type: string
+                                      valueFrom:
+                                        properties:
+                                          configMapKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                          fieldRef:
+                                            properties:
+                                              apiVersion:
+                                                type: string
+                                              fieldPath:
+                                                type: string
+                                            required:
+                                            - fieldPath
+                                            type: object
+                                          resourceFieldRef:
+                                            properties:
+                                              containerName:
+                                                type: string
+                                              divisor:
+                                                nullable: true
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
+                                              resource:
+                                                type: string
+                                            required:
+                                            - resource
+                                            type: object
+                                          secretKeyRef:
+                                            properties:
+                                              key:
+                                                type: string
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - key
+                                            - name
+                                            type: object
+                                        type: object
+                                    required:
+                                    - name
+                                    type: object
+                                  type: array
+                                envFrom:
+                                  items:
+                                    properties:
+                                      configMapRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                      prefix:
+                                        type: string
+                                      secretRef:
+                                        properties:
+                                          name:
+                                            type: string
+                                          optional:
+                                            type: boolean
+                                        required:
+                                        - name
+                                        type: object
+                                    type: object
+                                  type: array
+                                image:
+                                  type: string
+                                imagePullPolicy:
+                                  type: string
+                                lifecycle:
+                                  properties:
+                                    postStart:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    preStop:
+                                      properties:
+                                        exec:
+                                          properties:
+                                            command:
+                                              items:
+                                                type: string
+                                              type: array
+                                          type: object
+                                        httpGet:
+                                          properties:
+                                            host:
+                                              type: string
+                                            httpHeaders:
+                                              items:
+                                                properties:
+                                                  name:
+                                                    type: string
+                                                  value:
+                                                    type: string
+                                                required:
+                                                - name
+                                                - value
+                                                type: object
+                                              type: array
+                                            path:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                            scheme:
+                                              type: string
+                                          required:
+                                          - port
+                                          type: object
+                                        sleep:
+                                          properties:
+                                            seconds:
+                                              format: int64
+                                              type: integer
+                                          required:
+                                          - seconds
+                                          type: object
+                                        tcpSocket:
+                                          properties:
+                                            host:
+                                              type: string
+                                            port:
+                                              maximum: 65535.0
+                                              minimum: 1.0
+                                              x-kubernetes-int-or-string: true
+                                          required:
+                                          - port
+                                          type: object
+                                      type: object
+                                    stopSignal:
+                                      type: string
+                                  type: object
+                                livenessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                name:
+                                  type: string
+                                ports:
+                                  items:
+                                    properties:
+                                      containerPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      hostIP:
+                                        type: string
+                                      hostPort:
+                                        format: int32
+                                        maximum: 2147483647.0
+                                        minimum: -2147483648.0
+                                        type: integer
+                                      name:
+                                        type: string
+                                      protocol:
+                                        type: string
+                                    required:
+                                    - containerPort
+                                    type: object
+                                  type: array
+                                readinessProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                resizePolicy:
+                                  items:
+                                    properties:
+                                      resourceName:
+                                        type: string
+                                      restartPolicy:
+                                        type: string
+                                    required:
+                                    - resourceName
+                                    - restartPolicy
+                                    type: object
+                                  type: array
+                                resources:
+                                  properties:
+                                    claims:
+                                      items:
+                                        properties:
+                                          name:
+                                            type: string
+                                          request:
+                                            type: string
+                                        required:
+                                        - name
+                                        type: object
+                                      type: array
+                                    limits:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                    requests:
+                                      additionalProperties:
+                                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                        x-kubernetes-int-or-string: true
+                                      type: object
+                                  type: object
+                                restartPolicy:
+                                  type: string
+                                securityContext:
+                                  properties:
+                                    allowPrivilegeEscalation:
+                                      type: boolean
+                                    appArmorProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    capabilities:
+                                      properties:
+                                        add:
+                                          items:
+                                            type: string
+                                          type: array
+                                        drop:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    privileged:
+                                      type: boolean
+                                    procMount:
+                                      type: string
+                                    readOnlyRootFilesystem:
+                                      type: boolean
+                                    runAsGroup:
+                                      format: int64
+                                      type: integer
+                                    runAsNonRoot:
+                                      type: boolean
+                                    runAsUser:
+                                      format: int64
+                                      type: integer
+                                    seLinuxOptions:
+                                      properties:
+                                        level:
+                                          type: string
+                                        role:
+                                          type: string
+                                        type:
+                                          type: string
+                                        user:
+                                          type: string
+                                      type: object
+                                    seccompProfile:
+                                      properties:
+                                        localhostProfile:
+                                          type: string
+                                        type:
+                                          type: string
+                                      required:
+                                      - type
+                                      type: object
+                                    windowsOptions:
+                                      properties:
+                                        gmsaCredentialSpec:
+                                          type: string
+                                        gmsaCredentialSpecName:
+                                          type: string
+                                        hostProcess:
+                                          type: boolean
+                                        runAsUserName:
+                                          type: string
+                                      type: object
+                                  type: object
+                                startupProbe:
+                                  properties:
+                                    exec:
+                                      properties:
+                                        command:
+                                          items:
+                                            type: string
+                                          type: array
+                                      type: object
+                                    failureThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    grpc:
+                                      properties:
+                                        port:
+                                          format: int32
+                                          maximum: 2147483647.0
+                                          minimum: -2147483648.0
+                                          type: integer
+                                        service:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    httpGet:
+                                      properties:
+                                        host:
+                                          type: string
+                                        httpHeaders:
+                                          items:
+                                            properties:
+                                              name:
+                                                type: string
+                                              value:
+                                                type: string
+                                            required:
+                                            - name
+                                            - value
+                                            type: object
+                                          type: array
+                                        path:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                        scheme:
+                                          type: string
+                                      required:
+                                      - port
+                                      type: object
+                                    initialDelaySeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    periodSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    successThreshold:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    tcpSocket:
+                                      properties:
+                                        host:
+                                          type: string
+                                        port:
+                                          maximum: 65535.0
+                                          minimum: 1.0
+                                          x-kubernetes-int-or-string: true
+                                      required:
+                                      - port
+                                      type: object
+                                    terminationGracePeriodSeconds:
+                                      format: int64
+                                      type: integer
+                                    timeoutSeconds:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                  type: object
+                                stdin:
+                                  type: boolean
+                                stdinOnce:
+                                  type: boolean
+                                terminationMessagePath:
+                                  type: string
+                                terminationMessagePolicy:
+                                  type: string
+                                tty:
+                                  type: boolean
+                                volumeDevices:
+                                  items:
+                                    properties:
+                                      devicePath:
+                                        type: string
+                                      name:
+                                        type: string
+                                    required:
+                                    - devicePath
+                                    - name
+                                    type: object
+                                  type: array
+                                volumeMounts:
+                                  items:
+                                    properties:
+                                      mountPath:
+                                        type: string
+                                      mountPropagation:
+                                        type: string
+                                      name:
+                                        type: string
+                                      readOnly:
+                                        type: boolean
+                                      recursiveReadOnly:
+                                        type: string
+                                      subPath:
+                                        type: string
+                                      subPathExpr:
+                                        type: string
+                                    required:
+                                    - mountPath
+                                    - name
+                                    type: object
+                                  type: array
+                                workingDir:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          nodeName:
+                            type: string
+                          nodeSelector:
+                            additionalProperties:
+                              type: string
+                            type: object
+                          os:
+                            properties:
+                              name:
+                                type: string
+                            required:
+                            - name
+                            type: object
+                          overhead:
+                            additionalProperties:
+                              pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                              x-kubernetes-int-or-string: true
+                            type: object
+                          preemptionPolicy:
+                            type: string
+                          priority:
+                            format: int32
+                            maximum: 2147483647.0
+                            minimum: -2147483648.0
+                            type: integer
+                          priorityClassName:
+                            type: string
+                          readinessGates:
+                            items:
+                              properties:
+                                conditionType:
+                                  type: string
+                              required:
+                              - conditionType
+                              type: object
+                            type: array
+                          resourceClaims:
+                            items:
+                              properties:
+                                name:
+                                  type: string
+                                resourceClaimName:
+                                  type: string
+                                resourceClaimTemplateName:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          resources:
+                            properties:
+                              claims:
+                                items:
+                                  properties:
+                                    name:
+                                      type: string
+                                    request:
+                                      type: string
+                                  required:
+                                  - name
+                                  type: object
+                                type: array
+                              limits:
+                                additionalProperties:
+                                  pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                  x-kubernetes-int-or-string: true
+                                type: object
+                              requests:
+                                additionalProperties:
+                                  pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                  x-kubernetes-int-or-string: true
+                                type: object
+                            type: object
+                          restartPolicy:
+                            type: string
+                          runtimeClassName:
+                            type: string
+                          schedulerName:
+                            type: string
+                          schedulingGates:
+                            items:
+                              properties:
+                                name:
+                                  type: string
+                              required:
+                              - name
+                              type: object
+                            type: array
+                          securityContext:
+                            properties:
+                              appArmorProfile:
+                                properties:
+                                  localhostProfile:
+                                    type: string
+                                  type:
+                                    type: string
+                                required:
+                                - type
+                                type: object
+                              fsGroup:
+                                format: int64
+                                type: integer
+                              fsGroupChangePolicy:
+                                type: string
+                              runAsGroup:
+                                format: int64
+                                type: integer
+                              runAsNonRoot:
+                                type: boolean
+                              runAsUser:
+                                format: int64
+                                type: integer
+                              seLinuxChangePolicy:
+                                type: string
+                              seLinuxOptions:
+                                properties:
+                                  level:
+                                    type: string
+                                  role:
+                                    type: string
+                                  type:
+                                    type: string
+                                  user:
+                                    type: string
+                                type: object
+                              seccompProfile:
+                                properties:
+                                  localhostProfile:
+                                    type: string
+                                  type:
+                                    type: string
+                                required:
+                                - type
+                                type: object
+                              supplementalGroups:
+                                items:
+                                  format: int64
+                                  type: integer
+                                type: array
+                              supplementalGroupsPolicy:
+                                type: string
+                              sysctls:
+                                items:
+                                  properties:
+                                    name:
+                                      type: string
+                                    value:
+                                      type: string
+                                  required:
+                                  - name
+                                  - value
+                                  type: object
+                                type: array
+                              windowsOptions:
+                                properties:
+                                  gmsaCredentialSpec:
+                                    type: string
+                                  gmsaCredentialSpecName:
+                                    type: string
+                                  hostProcess:
+                                    type: boolean
+                                  runAsUserName:
+                                    type: string
+                                type: object
+                            type: object
+                          serviceAccount:
+                            type: string
+                          serviceAccountName:
+                            type: string
+                          setHostnameAsFQDN:
+                            type: boolean
+                          shareProcessNamespace:
+                            type: boolean
+                          subdomain:
+                            type: string
+                          terminationGracePeriodSeconds:
+                            format: int64
+                            type: integer
+                          tolerations:
+                            items:
+                              properties:
+                                effect:
+                                  type: string
+                                key:
+                                  type: string
+                                operator:
+                                  type: string
+                                tolerationSeconds:
+                                  format: int64
+                                  type: integer
+                                value:
+                                  type: string
+                              type: object
+                            type: array
+                          topologySpreadConstraints:
+                            items:
+                              properties:
+                                labelSelector:
+                                  properties:
+                                    matchExpressions:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          operator:
+                                            type: string
+                                          values:
+                                            items:
+                                              type: string
+                                            type: array
+                                        required:
+                                        - key
+                                        - operator
+                                        type: object
+                                      type: array
+                                    matchLabels:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  type: object
+                                matchLabelKeys:
+                                  items:
+                                    type: string
+                                  type: array
+                                maxSkew:
+                                  format: int32
+                                  maximum: 2147483647.0
+                                  minimum: -2147483648.0
+                                  type: integer
+                                minDomains:
+                                  format: int32
+                                  maximum: 2147483647.0
+                                  minimum: -2147483648.0
+                                  type: integer
+                                nodeAffinityPolicy:
+                                  type: string
+                                nodeTaintsPolicy:
+                                  type: string
+                                topologyKey:
+                                  type: string
+                                whenUnsatisfiable:
+                                  type: string
+                              required:
+                              - maxSkew
+                              - topologyKey
+                              - whenUnsatisfiable
+                              type: object
+                            type: array
+                          volumes:
+                            items:
+                              properties:
+                                awsElasticBlockStore:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    partition:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    readOnly:
+                                      type: boolean
+                                    volumeID:
+                                      type: string
+                                  required:
+                                  - volumeID
+                                  type: object
+                                azureDisk:
+                                  properties:
+                                    cachingMode:
+                                      type: string
+                                    diskName:
+                                      type: string
+                                    diskURI:
+                                      type: string
+                                    fsType:
+                                      type: string
+                                    kind:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                  required:
+                                  - diskName
+                                  - diskURI
+                                  type: object
+                                azureFile:
+                                  properties:
+                                    readOnly:
+                                      type: boolean
+                                    secretName:
+                                      type: string
+                                    shareName:
+                                      type: string
+                                  required:
+                                  - secretName
+                                  - shareName
+                                  type: object
+                                cephfs:
+                                  properties:
+                                    monitors:
+                                      items:
+                                        type: string
+                                      type: array
+                                    path:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    secretFile:
+                                      type: string
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    user:
+                                      type: string
+                                  required:
+                                  - monitors
+                                  type: object
+                                cinder:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    volumeID:
+                                      type: string
+                                  required:
+                                  - volumeID
+                                  type: object
+                                configMap:
+                                  properties:
+                                    defaultMode:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    items:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          mode:
+                                            format: int32
+                                            maximum: 2147483647.0
+                                            minimum: -2147483648.0
+                                            type: integer
+                                          path:
+                                            type: string
+                                        required:
+                                        - key
+                                        - path
+                                        type: object
+                                      type: array
+                                    name:
+                                      type: string
+                                    optional:
+                                      type: boolean
+                                  required:
+                                  - name
+                                  type: object
+                                csi:
+                                  properties:
+                                    driver:
+                                      type: string
+                                    fsType:
+                                      type: string
+                                    nodePublishSecretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    readOnly:
+                                      type: boolean
+                                    volumeAttributes:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                  required:
+                                  - driver
+                                  type: object
+                                downwardAPI:
+                                  properties:
+                                    defaultMode:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    items:
+                                      items:
+                                        properties:
+                                          fieldRef:
+                                            properties:
+                                              apiVersion:
+                                                type: string
+                                              fieldPath:
+                                                type: string
+                                            required:
+                                            - fieldPath
+                                            type: object
+                                          mode:
+                                            format: int32
+                                            maximum: 2147483647.0
+                                            minimum: -2147483648.0
+                                            type: integer
+                                          path:
+                                            type: string
+                                          resourceFieldRef:
+                                            properties:
+                                              containerName:
+                                                type: string
+                                              divisor:
+                                                nullable: true
+                                                pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                x-kubernetes-int-or-string: true
+                                              resource:
+                                                type: string
+                                            required:
+                                            - resource
+                                            type: object
+                                        required:
+                                        - path
+                                        type: object
+                                      type: array
+                                  type: object
+                                emptyDir:
+                                  properties:
+                                    medium:
+                                      type: string
+                                    sizeLimit:
+                                      nullable: true
+                                      pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                      x-kubernetes-int-or-string: true
+                                  type: object
+                                ephemeral:
+                                  properties:
+                                    volumeClaimTemplate:
+                                      properties:
+                                        metadata:
+                                          properties:
+                                            annotations:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                            labels:
+                                              additionalProperties:
+                                                type: string
+                                              type: object
+                                          type: object
+                                        spec:
+                                          properties:
+                                            accessModes:
+                                              items:
+                                                type: string
+                                              type: array
+                                            dataSource:
+                                              properties:
+                                                apiGroup:
+                                                  type: string
+                                                kind:
+                                                  type: string
+                                                name:
+                                                  type: string
+                                              required:
+                                              - kind
+                                              - name
+                                              type: object
+                                            dataSourceRef:
+                                              properties:
+                                                apiGroup:
+                                                  type: string
+                                                kind:
+                                                  type: string
+                                                name:
+                                                  type: string
+                                                namespace:
+                                                  type: string
+                                              required:
+                                              - kind
+                                              - name
+                                              type: object
+                                            resources:
+                                              properties:
+                                                limits:
+                                                  additionalProperties:
+                                                    pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                    x-kubernetes-int-or-string: true
+                                                  type: object
+                                                requests:
+                                                  additionalProperties:
+                                                    pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                    x-kubernetes-int-or-string: true
+                                                  type: object
+                                              type: object
+                                            selector:
+                                              properties:
+                                                matchExpressions:
+                                                  items:
+                                                    properties:
+                                                      key:
+                                                        type: string
+                                                      operator:
+                                                        type: string
+                                                      values:
+                                                        items:
+                                                          type: string
+                                                        type: array
+                                                    required:
+                                                    - key
+                                                    - operator
+                                                    type: object
+                                                  type: array
+                                                matchLabels:
+                                                  additionalProperties:
+                                                    type: string
+                                                  type: object
+                                              type: object
+                                            storageClassName:
+                                              type: string
+                                            volumeAttributesClassName:
+                                              type: string
+                                            volumeMode:
+                                              type: string
+                                            volumeName:
+                                              type: string
+                                          type: object
+                                      required:
+                                      - spec
+                                      type: object
+                                  type: object
+                                fc:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    lun:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    readOnly:
+                                      type: boolean
+                                    targetWWNs:
+                                      items:
+                                        type: string
+                                      type: array
+                                    wwids:
+                                      items:
+                                        type: string
+                                      type: array
+                                  type: object
+                                flexVolume:
+                                  properties:
+                                    driver:
+                                      type: string
+                                    fsType:
+                                      type: string
+                                    options:
+                                      additionalProperties:
+                                        type: string
+                                      type: object
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                  required:
+                                  - driver
+                                  type: object
+                                flocker:
+                                  properties:
+                                    datasetName:
+                                      type: string
+                                    datasetUUID:
+                                      type: string
+                                  type: object
+                                gcePersistentDisk:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    partition:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    pdName:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                  required:
+                                  - pdName
+                                  type: object
+                                gitRepo:
+                                  properties:
+                                    directory:
+                                      type: string
+                                    repository:
+                                      type: string
+                                    revision:
+                                      type: string
+                                  required:
+                                  - repository
+                                  type: object
+                                glusterfs:
+                                  properties:
+                                    endpoints:
+                                      type: string
+                                    path:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                  required:
+                                  - endpoints
+                                  - path
+                                  type: object
+                                hostPath:
+                                  properties:
+                                    path:
+                                      type: string
+                                    type:
+                                      type: string
+                                  required:
+                                  - path
+                                  type: object
+                                image:
+                                  properties:
+                                    pullPolicy:
+                                      type: string
+                                    reference:
+                                      type: string
+                                  type: object
+                                iscsi:
+                                  properties:
+                                    chapAuthDiscovery:
+                                      type: boolean
+                                    chapAuthSession:
+                                      type: boolean
+                                    fsType:
+                                      type: string
+                                    initiatorName:
+                                      type: string
+                                    iqn:
+                                      type: string
+                                    iscsiInterface:
+                                      type: string
+                                    lun:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    portals:
+                                      items:
+                                        type: string
+                                      type: array
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    targetPortal:
+                                      type: string
+                                  required:
+                                  - iqn
+                                  - lun
+                                  - targetPortal
+                                  type: object
+                                name:
+                                  type: string
+                                nfs:
+                                  properties:
+                                    path:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    server:
+                                      type: string
+                                  required:
+                                  - path
+                                  - server
+                                  type: object
+                                persistentVolumeClaim:
+                                  properties:
+                                    claimName:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                  required:
+                                  - claimName
+                                  type: object
+                                photonPersistentDisk:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    pdID:
+                                      type: string
+                                  required:
+                                  - pdID
+                                  type: object
+                                portworxVolume:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    volumeID:
+                                      type: string
+                                  required:
+                                  - volumeID
+                                  type: object
+                                projected:
+                                  properties:
+                                    defaultMode:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    sources:
+                                      items:
+                                        properties:
+                                          clusterTrustBundle:
+                                            properties:
+                                              labelSelector:
+                                                properties:
+                                                  matchExpressions:
+                                                    items:
+                                                      properties:
+                                                        key:
+                                                          type: string
+                                                        operator:
+                                                          type: string
+                                                        values:
+                                                          items:
+                                                            type: string
+                                                          type: array
+                                                      required:
+                                                      - key
+                                                      - operator
+                                                      type: object
+                                                    type: array
+                                                  matchLabels:
+                                                    additionalProperties:
+                                                      type: string
+                                                    type: object
+                                                type: object
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                              path:
+                                                type: string
+                                              signerName:
+                                                type: string
+                                            required:
+                                            - path
+                                            type: object
+                                          configMap:
+                                            properties:
+                                              items:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      type: string
+                                                    mode:
+                                                      format: int32
+                                                      maximum: 2147483647.0
+                                                      minimum: -2147483648.0
+                                                      type: integer
+                                                    path:
+                                                      type: string
+                                                  required:
+                                                  - key
+                                                  - path
+                                                  type: object
+                                                type: array
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - name
+                                            type: object
+                                          downwardAPI:
+                                            properties:
+                                              items:
+                                                items:
+                                                  properties:
+                                                    fieldRef:
+                                                      properties:
+                                                        apiVersion:
+                                                          type: string
+                                                        fieldPath:
+                                                          type: string
+                                                      required:
+                                                      - fieldPath
+                                                      type: object
+                                                    mode:
+                                                      format: int32
+                                                      maximum: 2147483647.0
+                                                      minimum: -2147483648.0
+                                                      type: integer
+                                                    path:
+                                                      type: string
+                                                    resourceFieldRef:
+                                                      properties:
+                                                        containerName:
+                                                          type: string
+                                                        divisor:
+                                                          nullable: true
+                                                          pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
+                                                          x-kubernetes-int-or-string: true
+                                                        resource:
+                                                          type: string
+                                                      required:
+                                                      - resource
+                                                      type: object
+                                                  required:
+                                                  - path
+                                                  type: object
+                                                type: array
+                                            type: object
+                                          secret:
+                                            properties:
+                                              items:
+                                                items:
+                                                  properties:
+                                                    key:
+                                                      type: string
+                                                    mode:
+                                                      format: int32
+                                                      maximum: 2147483647.0
+                                                      minimum: -2147483648.0
+                                                      type: integer
+                                                    path:
+                                                      type: string
+                                                  required:
+                                                  - key
+                                                  - path
+                                                  type: object
+                                                type: array
+                                              name:
+                                                type: string
+                                              optional:
+                                                type: boolean
+                                            required:
+                                            - name
+                                            type: object
+                                          serviceAccountToken:
+                                            properties:
+                                              audience:
+                                                type: string
+                                              expirationSeconds:
+                                                format: int64
+                                                type: integer
+                                              path:
+                                                type: string
+                                            required:
+                                            - path
+                                            type: object
+                                        type: object
+                                      type: array
+                                  type: object
+                                quobyte:
+                                  properties:
+                                    group:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    registry:
+                                      type: string
+                                    tenant:
+                                      type: string
+                                    user:
+                                      type: string
+                                    volume:
+                                      type: string
+                                  required:
+                                  - registry
+                                  - volume
+                                  type: object
+                                rbd:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    image:
+                                      type: string
+                                    keyring:
+                                      type: string
+                                    monitors:
+                                      items:
+                                        type: string
+                                      type: array
+                                    pool:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    user:
+                                      type: string
+                                  required:
+                                  - image
+                                  - monitors
+                                  type: object
+                                scaleIO:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    gateway:
+                                      type: string
+                                    protectionDomain:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    sslEnabled:
+                                      type: boolean
+                                    storageMode:
+                                      type: string
+                                    storagePool:
+                                      type: string
+                                    system:
+                                      type: string
+                                    volumeName:
+                                      type: string
+                                  required:
+                                  - gateway
+                                  - secretRef
+                                  - system
+                                  type: object
+                                secret:
+                                  properties:
+                                    defaultMode:
+                                      format: int32
+                                      maximum: 2147483647.0
+                                      minimum: -2147483648.0
+                                      type: integer
+                                    items:
+                                      items:
+                                        properties:
+                                          key:
+                                            type: string
+                                          mode:
+                                            format: int32
+                                            maximum: 2147483647.0
+                                            minimum: -2147483648.0
+                                            type: integer
+                                          path:
+                                            type: string
+                                        required:
+                                        - key
+                                        - path
+                                        type: object
+                                      type: array
+                                    optional:
+                                      type: boolean
+                                    secretName:
+                                      type: string
+                                  type: object
+                                storageos:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    readOnly:
+                                      type: boolean
+                                    secretRef:
+                                      properties:
+                                        name:
+                                          type: string
+                                      required:
+                                      - name
+                                      type: object
+                                    volumeName:
+                                      type: string
+                                    volumeNamespace:
+                                      type: string
+                                  type: object
+                                vsphereVolume:
+                                  properties:
+                                    fsType:
+                                      type: string
+                                    storagePolicyID:
+                                      type: string
+                                    storagePolicyName:
+                                      type: string
+                                    volumePath:
+                                      type: string
+                                  required:
+                                  - volumePath
+                                  type: object
+                              required:
+                              - name
+                              type: object
+                            type: array
+                        type: object
+                    type: object
+                  priorityClassName:
+                    default: ""
+                    description: Priority class of the members, if any.
+                    maxLength: 253
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
+                    type: string
+                  rebalanceAfter:
+                    default: 10m
+                    description: |-
+                      How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
+                      available. The new member is added first. `0s` disables rebalancing.
+                    maxLength: 32
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
+                    type: string
+                  resources:
+                    default:
+                      requests:
+                        cpu: 100m
+                        memory: 256Mi
+                    description: >-
+                      CPU and memory of each member. Defaults to requests of 100m and 256Mi, without
+                      limits.
                     properties:
                       claims:
                         description: |-
@@ -946,110 +5288,83 @@ spec:
                         type: array
                       limits:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                           x-kubernetes-int-or-string: true
                         description: "Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
                         type: object
                       requests:
                         additionalProperties:
-                          description: |-
-                            Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                            The serialization format is:
-
-                            ``` <quantity>        ::= <signedNumber><suffix>
-
-                            	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                            <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                            	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                            <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                            	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                            <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                            No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                            When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                            Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                            - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                            The sign will be omitted unless the number is negative.
-
-                            Examples:
-
-                            - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                            Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                            Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                            This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
+                          pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                           x-kubernetes-int-or-string: true
                         description: "Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
                         type: object
                     type: object
-                  scratch:
-                    description: A volume for temporary data. Defaults to the node's disk.
-                    nullable: true
+                  serviceAccount:
+                    default:
+                      annotations: {}
+                      labels: {}
+                      name: ""
+                    description: The ServiceAccount of all Pods.
                     properties:
-                      size:
-                        description: "Volume size. Verification needs room for the snapshot and the restored data: twice the largest database."
-                        maxLength: 32
-                        pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
-                        type: string
-                      storageClassName:
-                        description: Storage class. If unset, the Kubernetes default is used.
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        default: {}
+                        description: Annotations, for example for a cloud identity with access to a backup store.
+                        maxProperties: 64
+                        type: object
+                        x-kubernetes-validations:
+                        - message: the operator sets the annotations metastore.io/*
+                          rule: >-
+                            self.all(key, !key.startsWith('metastore.io/') || key ==
+                            'metastore.io/restarted-at')
+                        - message: keys must be valid in a label, such as example.com/team
+                          rule: >-
+                            self.all(key,
+                            key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                      labels:
+                        additionalProperties:
+                          maxLength: 63
+                          pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                          type: string
+                        default: {}
+                        description: Additional labels.
+                        maxProperties: 64
+                        type: object
+                        x-kubernetes-validations:
+                        - message: >-
+                            the operator sets the labels metastore.io/* and app.kubernetes.io/name,
+                            instance, component, part-of and managed-by
+                          rule: >-
+                            self.all(key,
+                            !key.matches(r'^(metastore\.io/.*|app\.kubernetes\.io/(name|instance|component|part-of|managed-by))$'))
+                        - message: keys must be valid in a label, such as example.com/team
+                          rule: >-
+                            self.all(key,
+                            key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                      name:
+                        default: ""
+                        description: >-
+                          An existing ServiceAccount. If empty, the operator creates `<cluster>`, without
+                          any permissions.
                         maxLength: 253
-                        nullable: true
+                        pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                         type: string
-                    required:
-                    - size
                     type: object
+                    x-kubernetes-validations:
+                    - message: "labels and annotations apply only to the ServiceAccount that the operator creates: remove them or name"
+                      rule: self.name == '' || self.labels.size() + self.annotations.size() == 0
+                  spread:
+                    default: Preferred
+                    description: Whether to spread members across nodes and zones.
+                    enum:
+                    - "Off"
+                    - Preferred
+                    - Required
+                    type: string
                   tolerations:
-                    description: Tolerations. Defaults to those of the members.
+                    default: []
+                    description: Tolerations of all Pods.
                     items:
                       description: >-
                         The pod this Toleration is attached to tolerates any taint that matches the
@@ -1087,178 +5402,30 @@ spec:
                           type: string
                       type: object
                     maxItems: 32
-                    nullable: true
                     type: array
-                type: object
-              maintenance:
-                default:
-                  defrag:
-                    minFreeBytes: 100Mi
-                    whenFreePercent: 45
-                description: Routine maintenance.
-                properties:
-                  defrag:
+                  topologyKeys:
                     default:
-                      minFreeBytes: 100Mi
-                      whenFreePercent: 45
-                    description: When the operator defragments members.
-                    properties:
-                      minFreeBytes:
-                        default: 100Mi
-                        description: Defragment only if at least this many bytes of the database are free.
-                        maxLength: 32
-                        pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
-                        type: string
-                      whenFreePercent:
-                        default: 45
-                        description: >-
-                          Defragment when at least this percentage of the database is free. 0 disables
-                          defragmentation.
-                        maximum: 100.0
-                        minimum: 0.0
-                        type: integer
-                    type: object
-                  window:
+                    - topology.kubernetes.io/zone
+                    - kubernetes.io/hostname
                     description: >-
-                      When the operator may restart and defragment members on its own initiative.
-                      Defaults to any time.
-                    nullable: true
-                    properties:
-                      duration:
-                        description: Length of the window.
-                        maxLength: 32
-                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
-                        type: string
-                      schedule:
-                        description: Start of the window, as a five-field cron expression.
-                        maxLength: 100
-                        minLength: 1
-                        type: string
-                      timeZone:
-                        default: UTC
-                        description: Time zone of the schedule, such as `Europe/Berlin`.
-                        maxLength: 64
-                        type: string
-                    required:
-                    - duration
-                    - schedule
-                    type: object
-                type: object
-              monitoring:
-                default:
-                  labels: {}
-                  podMonitor: Auto
-                description: Monitoring with Prometheus.
-                properties:
-                  labels:
-                    additionalProperties:
-                      type: string
-                    default: {}
-                    description: >-
-                      Additional PodMonitor labels for Prometheus to select on. They override the
-                      operator's `monitoring.labels`.
-                    type: object
-                  podMonitor:
-                    default: Auto
-                    description: >-
-                      Whether to create Prometheus Operator PodMonitors for the members and the
-                      archiver.
-                    enum:
-                    - Auto
-                    - "Off"
-                    type: string
-                type: object
-              networkPolicy:
-                default:
-                  clientPodLabels: {}
-                  enabled: true
-                  metricsNamespaces: []
-                description: The NetworkPolicy.
-                properties:
-                  clientPodLabels:
-                    additionalProperties:
-                      type: string
-                    default: {}
-                    description: |-
-                      Labels of the client Pods in this namespace. If set, only these Pods, members, backups and the operator can
-                      reach the client port. If empty, all ports except 2380 are open to all Pods.
-                    type: object
-                  enabled:
-                    default: true
-                    description: >-
-                      Whether to create a NetworkPolicy. If the network plugin enforces it, only
-                      members can reach the peer port.
-                    type: boolean
-                  metricsNamespaces:
-                    default: []
-                    description: |-
-                      With `clientPodLabels`: additional namespaces that may reach the metrics port, such as that of Prometheus. If
-                      empty, the port is open to all Pods.
+                      Node labels that define failure domains. With `Required`, nodes missing any of
+                      them are not used.
                     items:
-                      maxLength: 63
-                      minLength: 1
+                      maxLength: 317
+                      pattern: >-
+                        ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$
                       type: string
-                    maxItems: 16
+                    maxItems: 4
                     type: array
-                type: object
-              paused:
-                default: false
-                description: "Pauses reconciliation: the operator only updates the status and renews certificates. Mutable."
-                type: boolean
-              pdb:
-                default:
-                  enabled: true
-                description: The PodDisruptionBudget.
-                properties:
-                  enabled:
-                    default: true
-                    description: |-
-                      Whether to create a PodDisruptionBudget, which protects the quorum during drains. A single-member cluster gets a
-                      PDB only if its volume is local to a node.
-                    type: boolean
-                type: object
-              podOverlay:
-                description: |-
-                  A partial PodTemplateSpec (`metadata`, `spec`) merged into the members' template, for settings that have no
-                  dedicated field. An invalid overlay is not applied, and sets the Accepted condition to False. Mutable.
-                type: object
-                x-kubernetes-preserve-unknown-fields: true
-              pods:
-                default:
-                  annotations: {}
-                  labels: {}
-                  serviceAccountName: ""
-                description: "Settings for all Pods: members, backups and restores. Mutable; triggers a rolling restart."
-                properties:
-                  annotations:
-                    additionalProperties:
-                      type: string
-                    default: {}
-                    description: Additional annotations, for example to opt out of a service mesh.
-                    maxProperties: 64
-                    type: object
-                  labels:
-                    additionalProperties:
-                      type: string
-                    default: {}
-                    description: Additional labels. They cannot override the operator's labels.
-                    maxProperties: 64
-                    type: object
-                  serviceAccountName:
-                    default: ""
-                    description: |-
-                      An existing service account, for example one with access to a backup store. Defaults to `<cluster>`, which the
-                      operator creates without any permissions.
-                    maxLength: 253
-                    type: string
                 type: object
               progressDeadline:
                 default: 10m
                 description: >-
-                  Time without progress before the Progressing condition becomes False. The
-                  operation is not aborted.
+                  Time without progress before the Stalled condition becomes True. The operation
+                  is not aborted.
                 maxLength: 32
-                pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                minLength: 1
+                pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                 type: string
               recovery:
                 default:
@@ -1313,7 +5480,8 @@ spec:
                           How long a learner may take to catch up, or a member to repair its storage,
                           before it is replaced.
                         maxLength: 32
-                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                        minLength: 1
+                        pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                         type: string
                       maxPerHour:
                         default: 1
@@ -1330,7 +5498,8 @@ spec:
                           than 50000 log entries or takes over a second to report its status, while the other voters do not. The new
                           member is added first. `0s` disables this.
                         maxLength: 32
-                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                        minLength: 1
+                        pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                         type: string
                       unhealthyAfter:
                         default: 5m
@@ -1338,7 +5507,8 @@ spec:
                           How long a member may be down before it is replaced. Also the timeout for a new
                           member's Pod to start.
                         maxLength: 32
-                        pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                        minLength: 1
+                        pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                         type: string
                     type: object
                 type: object
@@ -1348,222 +5518,14 @@ spec:
                   Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two. Mutable; members are
                   added and removed one at a time.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
-              resources:
-                description: CPU and memory of each member. No requests or limits by default. Mutable.
-                nullable: true
-                properties:
-                  claims:
-                    description: |-
-                      Claims lists the names of resources, defined in spec.resourceClaims, that are used by this container.
-
-                      This is an alpha field and requires enabling the DynamicResourceAllocation feature gate.
-
-                      This field is immutable. It can only be set for containers.
-                    items:
-                      description: ResourceClaim references one entry in PodSpec.ResourceClaims.
-                      properties:
-                        name:
-                          description: >-
-                            Name must match the name of one entry in pod.spec.resourceClaims of the Pod
-                            where this field is used. It makes that resource available inside a container.
-                          type: string
-                        request:
-                          description: >-
-                            Request is the name chosen for a request in the referenced claim. If empty,
-                            everything from the claim is made available, otherwise only the result of this
-                            request.
-                          type: string
-                      required:
-                      - name
-                      type: object
-                    type: array
-                  limits:
-                    additionalProperties:
-                      description: |-
-                        Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                        The serialization format is:
-
-                        ``` <quantity>        ::= <signedNumber><suffix>
-
-                        	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                        <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                        	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                        <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                        	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                        <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                        No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                        When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                        Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                        - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                        The sign will be omitted unless the number is negative.
-
-                        Examples:
-
-                        - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                        Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                        Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                        This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
-                      x-kubernetes-int-or-string: true
-                    description: "Limits describes the maximum amount of compute resources allowed. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
-                    type: object
-                  requests:
-                    additionalProperties:
-                      description: |-
-                        Quantity is a fixed-point representation of a number. It provides convenient marshaling/unmarshaling in JSON and YAML, in addition to String() and AsInt64() accessors.
-
-                        The serialization format is:
-
-                        ``` <quantity>        ::= <signedNumber><suffix>
-
-                        	(Note that <suffix> may be empty, from the "" case in <decimalSI>.)
-
-                        <digit>           ::= 0 | 1 | ... | 9 <digits>          ::= <digit> | <digit><digits> <number>          ::= <digits> | <digits>.<digits> | <digits>. | .<digits> <sign>            ::= "+" | "-" <signedNumber>    ::= <number> | <sign><number> <suffix>          ::= <binarySI> | <decimalExponent> | <decimalSI> <binarySI>        ::= Ki | Mi | Gi | Ti | Pi | Ei
-
-                        	(International System of units; See: http://physics.nist.gov/cuu/Units/binary.html)
-
-                        <decimalSI>       ::= m | "" | k | M | G | T | P | E
-
-                        	(Note that 1024 = 1Ki but 1000 = 1k; I didn't choose the capitalization.)
-
-                        <decimalExponent> ::= "e" <signedNumber> | "E" <signedNumber> ```
-
-                        No matter which of the three exponent forms is used, no quantity may represent a number greater than 2^63-1 in magnitude, nor may it have more than 3 decimal places. Numbers larger or more precise will be capped or rounded up. (E.g.: 0.1m will rounded up to 1m.) This may be extended in the future if we require larger or smaller quantities.
-
-                        When a Quantity is parsed from a string, it will remember the type of suffix it had, and will use the same type again when it is serialized.
-
-                        Before serializing, Quantity will be put in "canonical form". This means that Exponent/suffix will be adjusted up or down (with a corresponding increase or decrease in Mantissa) such that:
-
-                        - No precision is lost - No fractional digits will be emitted - The exponent (or suffix) is as large as possible.
-
-                        The sign will be omitted unless the number is negative.
-
-                        Examples:
-
-                        - 1.5 will be serialized as "1500m" - 1.5Gi will be serialized as "1536Mi"
-
-                        Note that the quantity will NEVER be internally represented by a floating point number. That is the whole point of this exercise.
-
-                        Non-canonical values will still parse as long as they are well formed, but will be re-emitted in their canonical form. (So always use canonical form, or don't diff.)
-
-                        This format is intended to make it difficult to use these numbers without writing some sort of special handling code in the hopes that that will cause implementors to also use a fixed point implementation.
-                      x-kubernetes-int-or-string: true
-                    description: "Requests describes the minimum amount of compute resources required. If Requests is omitted for a container, it defaults to Limits if that is explicitly specified, otherwise to an implementation-defined value. Requests cannot exceed Limits. More info: https://kubernetes.io/docs/concepts/configuration/manage-resources-containers/"
-                    type: object
-                type: object
-              scheduling:
-                default:
-                  nodeSelector: {}
-                  priorityClassName: ""
-                  rebalanceAfter: 10m
-                  spread: Preferred
-                  tolerations: []
-                  topologyKeys:
-                  - topology.kubernetes.io/zone
-                  - kubernetes.io/hostname
-                description: Pod placement of the members.
-                properties:
-                  affinity:
-                    description: Affinity of the Pods, as in a PodSpec.
-                    type: object
-                    x-kubernetes-preserve-unknown-fields: true
-                  nodeSelector:
-                    additionalProperties:
-                      type: string
-                    default: {}
-                    description: Node selector of the Pods.
-                    type: object
-                  priorityClassName:
-                    default: ""
-                    description: Priority class of the Pods, if any.
-                    maxLength: 253
-                    type: string
-                  rebalanceAfter:
-                    default: 10m
-                    description: |-
-                      How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
-                      available. The new member is added first. `0s` disables rebalancing.
-                    maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
-                    type: string
-                  spread:
-                    default: Preferred
-                    description: Whether to spread members across nodes and zones.
-                    enum:
-                    - "Off"
-                    - Preferred
-                    - Required
-                    type: string
-                  tolerations:
-                    default: []
-                    description: Tolerations of the Pods.
-                    items:
-                      description: >-
-                        The pod this Toleration is attached to tolerates any taint that matches the
-                        triple <key,value,effect> using the matching operator <operator>.
-                      properties:
-                        effect:
-                          description: >-
-                            Effect indicates the taint effect to match. Empty means match all taint
-                            effects. When specified, allowed values are NoSchedule, PreferNoSchedule and NoExecute.
-                          type: string
-                        key:
-                          description: >-
-                            Key is the taint key that the toleration applies to. Empty means match all
-                            taint keys. If the key is empty, operator must be Exists; this combination means to
-                            match all values and all keys.
-                          type: string
-                        operator:
-                          description: >-
-                            Operator represents a key's relationship to the value. Valid operators are
-                            Exists and Equal. Defaults to Equal. Exists is equivalent to wildcard for value, so
-                            that a pod can tolerate all taints of a particular category.
-                          type: string
-                        tolerationSeconds:
-                          description: >-
-                            TolerationSeconds represents the period of time the toleration (which must be
-                            of effect NoExecute, otherwise this field is ignored) tolerates the taint. By
-                            default, it is not set, which means tolerate the taint forever (do not evict). Zero
-                            and negative values will be treated as 0 (evict immediately) by the system.
-                          format: int64
-                          type: integer
-                        value:
-                          description: >-
-                            Value is the taint value the toleration matches to. If the operator is Exists,
-                            the value should be empty, otherwise just a regular string.
-                          type: string
-                      type: object
-                    maxItems: 32
-                    type: array
-                  topologyKeys:
-                    default:
-                    - topology.kubernetes.io/zone
-                    - kubernetes.io/hostname
-                    description: >-
-                      Node labels that define failure domains. With `Required`, nodes missing any of
-                      them are not used.
-                    items:
-                      type: string
-                    maxItems: 4
-                    type: array
-                type: object
               service:
                 default:
                   annotations: {}
+                  labels: {}
+                  loadBalancerSourceRanges: []
                   type: ClusterIP
                 description: The client Service.
                 properties:
@@ -1571,8 +5533,75 @@ spec:
                     additionalProperties:
                       type: string
                     default: {}
-                    description: Annotations of the Service.
+                    description: Annotations, for example for a cloud's load balancer.
+                    maxProperties: 64
                     type: object
+                    x-kubernetes-validations:
+                    - message: the operator sets the annotations metastore.io/*
+                      rule: >-
+                        self.all(key, !key.startsWith('metastore.io/') || key ==
+                        'metastore.io/restarted-at')
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  externalTrafficPolicy:
+                    description: "`Cluster` (the default) or `Local`, as in a Service."
+                    maxLength: 16
+                    nullable: true
+                    pattern: ^(Cluster|Local)$
+                    type: string
+                  ipFamilyPolicy:
+                    description: "`SingleStack` (the default), `PreferDualStack` or `RequireDualStack`, as in a Service."
+                    maxLength: 16
+                    nullable: true
+                    pattern: ^(SingleStack|PreferDualStack|RequireDualStack)$
+                    type: string
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: Additional labels.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        the operator sets the labels metastore.io/* and app.kubernetes.io/name,
+                        instance, component, part-of and managed-by
+                      rule: >-
+                        self.all(key,
+                        !key.matches(r'^(metastore\.io/.*|app\.kubernetes\.io/(name|instance|component|part-of|managed-by))$'))
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
+                  loadBalancerClass:
+                    description: The load balancer implementation. If unset, the Kubernetes default is used.
+                    maxLength: 317
+                    nullable: true
+                    pattern: >-
+                      ^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$
+                    type: string
+                  loadBalancerSourceRanges:
+                    default: []
+                    description: >-
+                      The CIDRs from which the load balancer accepts connections. If empty, it
+                      accepts all.
+                    items:
+                      maxLength: 64
+                      pattern: ^[.:0-9A-Fa-f]+/[0-9]{1,3}$
+                      type: string
+                    maxItems: 64
+                    type: array
+                  nodePort:
+                    description: The port on every node. If unset, Kubernetes picks one.
+                    format: int32
+                    maximum: 65535.0
+                    minimum: 1.0
+                    nullable: true
+                    type: integer
                   type:
                     default: ClusterIP
                     description: Service type.
@@ -1582,23 +5611,50 @@ spec:
                     - LoadBalancer
                     type: string
                 type: object
+                x-kubernetes-validations:
+                - message: nodePort and externalTrafficPolicy need the type NodePort or LoadBalancer
+                  rule: >-
+                    self.type != 'ClusterIP' || !(has(self.nodePort) ||
+                    has(self.externalTrafficPolicy))
+                - message: loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer
+                  rule: >-
+                    self.type == 'LoadBalancer' || (!has(self.loadBalancerClass) &&
+                    self.loadBalancerSourceRanges.size() == 0)
               storage:
                 default:
+                  annotations: {}
+                  labels: {}
                   retain:
                     whenReplaced: Delete
                   size: 10Gi
                 description: The volume of each member.
                 properties:
+                  annotations:
+                    additionalProperties:
+                      type: string
+                    default: {}
+                    description: Additional annotations of the PVCs. Mutable.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: the operator sets the annotations metastore.io/*
+                      rule: >-
+                        self.all(key, !key.startsWith('metastore.io/') || key ==
+                        'metastore.io/restarted-at')
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   autoGrow:
                     description: >-
-                      Expands the volumes automatically when the database reaches its quota. Off by
-                      default. Mutable.
+                      Expands the volumes automatically before the store is full. Off by default.
+                      Mutable.
                     nullable: true
                     properties:
                       maxSize:
                         description: Maximum size of a volume.
                         maxLength: 32
-                        pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                        pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                         type: string
                       stepPercent:
                         default: 25
@@ -1609,6 +5665,26 @@ spec:
                     required:
                     - maxSize
                     type: object
+                  labels:
+                    additionalProperties:
+                      maxLength: 63
+                      pattern: ^([A-Za-z0-9]([-A-Za-z0-9_.]*[A-Za-z0-9])?)?$
+                      type: string
+                    default: {}
+                    description: Additional labels of the PVCs. Mutable.
+                    maxProperties: 64
+                    type: object
+                    x-kubernetes-validations:
+                    - message: >-
+                        the operator sets the labels metastore.io/* and app.kubernetes.io/name,
+                        instance, component, part-of and managed-by
+                      rule: >-
+                        self.all(key,
+                        !key.matches(r'^(metastore\.io/.*|app\.kubernetes\.io/(name|instance|component|part-of|managed-by))$'))
+                    - message: keys must be valid in a label, such as example.com/team
+                      rule: >-
+                        self.all(key,
+                        key.matches(r'^([a-z0-9]([-a-z0-9.]*[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'))
                   retain:
                     default:
                       whenReplaced: Delete
@@ -1624,11 +5700,11 @@ spec:
                     type: object
                   size:
                     default: 10Gi
-                    description: >-
-                      Volume size. Increasing it requires a storage class that allows expansion.
-                      Decreasing it has no effect.
+                    description: |-
+                      Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot shrink: a smaller
+                      size sets the Accepted condition to False.
                     maxLength: 32
-                    pattern: ^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$
+                    pattern: ^\+?([0-9]+(\.[0-9]*)?|\.[0-9]+)([KMGTPE]i|[numkMGTPE]|[eE][-+]?[0-9]{1,2})?$
                     type: string
                   storageClassName:
                     description: |-
@@ -1636,12 +5712,18 @@ spec:
                       at a time, each after its replacement has become a voter.
                     maxLength: 253
                     nullable: true
+                    pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*)?$
                     type: string
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .autoGrow.maxSize
                   message: autoGrow.maxSize must not be smaller than size
                   rule: "!has(self.autoGrow) || quantity(self.autoGrow.maxSize).compareTo(quantity(self.size)) >= 0"
+                - fieldPath: .size
+                  message: size must be between 1Mi and 1Pi
+                  rule: >-
+                    quantity(self.size).compareTo(quantity('1Mi')) >= 0 &&
+                    quantity(self.size).compareTo(quantity('1Pi')) <= 0
               tls:
                 default:
                   client:
@@ -1667,8 +5749,10 @@ spec:
                         default: []
                         description: |-
                           Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-                          Ignored with `issuer.secrets`. Mutable; members reload the certificate without a restart.
+                          Mutable; members reload the certificate without a restart.
                         items:
+                          maxLength: 253
+                          pattern: ^(\*\.)?[-.:A-Za-z0-9]+$
                           type: string
                         maxItems: 64
                         type: array
@@ -1697,11 +5781,15 @@ spec:
                       rule: >-
                         self.mode == oldSelf.mode || self.mode == 'Permissive' || oldSelf.mode ==
                         'Permissive'
+                    - fieldPath: .clientAuth
+                      message: "clientAuth needs TLS: set mode to Required"
+                      rule: "!self.clientAuth || self.mode != 'Disabled'"
                   duration:
                     default: 2160h
                     description: Lifetime of the certificates that the operator signs.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                   issuer:
                     description: |-
@@ -1724,7 +5812,7 @@ spec:
                               name:
                                 description: Name of the issuer.
                                 maxLength: 253
-                                minLength: 1
+                                pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                                 type: string
                             required:
                             - name
@@ -1750,7 +5838,8 @@ spec:
                               Delay between rotation steps. It must exceed both the time a kubelet takes to update a mounted Secret (two
                               minutes) and the time your clients take to reload their CAs.
                             maxLength: 32
-                            pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                            minLength: 1
+                            pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                             type: string
                         type: object
                       secrets:
@@ -1762,21 +5851,21 @@ spec:
                           client:
                             description: Secret with the client certificate for the operator and its Jobs.
                             maxLength: 253
-                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                           peer:
                             description: |-
                               Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both server and client. Its
                               CA must not issue this name to clients: such a certificate grants full access to the cluster.
                             maxLength: 253
-                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                           server:
                             description: >-
                               Secret with the server certificate, which must be valid for the Service and
                               member names.
                             maxLength: 253
-                            minLength: 1
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
                         required:
                         - client
@@ -1807,7 +5896,8 @@ spec:
                     default: 720h
                     description: How long before expiry a certificate is renewed.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                 type: object
                 x-kubernetes-validations:
@@ -1817,6 +5907,19 @@ spec:
                 - fieldPath: .peer.mode
                   message: peer.mode cannot go back to Disabled
                   rule: self.peer.mode == 'Required' || oldSelf.peer.mode == 'Disabled'
+                - fieldPath: .duration
+                  message: duration must be at least 10s
+                  rule: >-
+                    self.duration.matches('^[1-9][0-9]*d') || duration(self.duration) >=
+                    duration('10s')
+                - fieldPath: .renewBefore
+                  message: renewBefore must not be zero
+                  rule: self.renewBefore.matches('[1-9]')
+                - fieldPath: .client.altNames
+                  message: client.altNames has no effect on your own certificates in issuer.secrets
+                  rule: >-
+                    self.client.altNames.size() == 0 || !has(self.issuer) ||
+                    !has(self.issuer.secrets)
               upgrade:
                 default:
                   allowDowngrade: false
@@ -1829,7 +5932,7 @@ spec:
                 type: object
               version:
                 description: |-
-                  Server version, used as the image tag. Defaults to the version of the operator that created the cluster, even
+                  MetaStore version, used as the image tag. Defaults to the version of the operator that created the cluster, even
                   after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
                 maxLength: 64
                 nullable: true
@@ -1861,6 +5964,9 @@ spec:
             - fieldPath: .config.quota
               message: config.quota must not be larger than storage.size
               rule: "!has(self.config.quota) || quantity(self.config.quota).compareTo(quantity(self.storage.size)) <= 0"
+            - fieldPath: .storage.autoGrow
+              message: "storage.autoGrow cannot raise an explicit config.quota: remove one of them"
+              rule: "!has(self.config.quota) || !has(self.storage.autoGrow)"
           status:
             default:
               observedGeneration: -1
@@ -1874,30 +5980,27 @@ spec:
                   type: string
                 type: array
               backup:
-                description: Backups of this cluster.
+                description: The newest verified backup of this cluster, if any.
                 nullable: true
                 properties:
-                  lastRevision:
-                    description: Revision of that backup.
-                    format: int64
-                    nullable: true
-                    type: integer
-                  lastSuccessful:
-                    description: Name of the last completed backup.
-                    nullable: true
-                    type: string
                   lastVerified:
-                    description: Name of the last verified backup.
-                    nullable: true
+                    description: Name of the backup.
                     type: string
                   recoveryPoint:
-                    description: When that backup was taken.
+                    description: When it was taken.
                     format: date-time
-                    nullable: true
                     type: string
+                  revision:
+                    description: Its revision.
+                    format: int64
+                    type: integer
+                required:
+                - lastVerified
+                - recoveryPoint
+                - revision
                 type: object
               capacity:
-                description: Database size and quota.
+                description: Database size and quota, as last reported by the members.
                 nullable: true
                 properties:
                   maxDBSize:
@@ -1906,7 +6009,12 @@ spec:
                     type: string
                   quotaBytes:
                     default: 0
-                    description: Quota in bytes.
+                    description: The quota that is in effect, in bytes.
+                    format: int64
+                    type: integer
+                  quotaUsedBytes:
+                    default: 0
+                    description: Bytes that count towards the quota.
                     format: int64
                     type: integer
                   quotaUsedPercent:
@@ -1981,20 +6089,10 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
-              endpoints:
-                description: Client URLs.
+              endpoint:
+                description: URL of the client Service.
                 nullable: true
-                properties:
-                  client:
-                    description: URL for reads and writes.
-                    type: string
-                  read:
-                    description: URL for reads.
-                    type: string
-                required:
-                - client
-                - read
-                type: object
+                type: string
               history:
                 description: State of the history archive. Only present if `spec.history` is set.
                 nullable: true
@@ -2051,6 +6149,8 @@ spec:
                 default: 0
                 description: Number of learners.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               members:
                 default: []
@@ -2122,7 +6222,7 @@ spec:
                       - Fenced
                       type: string
                     version:
-                      description: Server version.
+                      description: MetaStore version. Absent if the image is pinned by digest.
                       nullable: true
                       type: string
                   required:
@@ -2195,7 +6295,7 @@ spec:
                     description: The current step.
                     type: string
                   type:
-                    description: Type of the operation. Matches the `reason` of the Progressing condition.
+                    description: Type of the operation. Matches the `reason` of the Reconciling condition.
                     type: string
                 required:
                 - type
@@ -2223,11 +6323,15 @@ spec:
                 default: 0
                 description: Number of ready members.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               replicas:
                 default: 0
                 description: Number of existing members, for the scale subresource.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
               selector:
                 default: ""
@@ -2238,13 +6342,17 @@ spec:
                 nullable: true
                 type: string
               version:
-                description: The oldest running server version.
+                description: >-
+                  The oldest MetaStore version that a member runs. Absent if the image is pinned
+                  by digest.
                 nullable: true
                 type: string
               voters:
                 default: 0
                 description: Number of voting members.
                 format: int32
+                maximum: 2147483647.0
+                minimum: -2147483648.0
                 type: integer
             type: object
         required:
@@ -2254,6 +6362,8 @@ spec:
         x-kubernetes-validations:
         - message: "the name must not be longer than 46 characters: it prefixes member names"
           rule: self.metadata.name.size() <= 46
+        - message: "the name must start with a letter and have no dots: it is the name of a Service"
+          rule: self.metadata.name.matches('^[a-z][-a-z0-9]*$')
     served: true
     storage: true
     subresources:

@@ -44,7 +44,7 @@ spec:
                   name:
                     description: Name of the object.
                     maxLength: 253
-                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - name
@@ -82,7 +82,8 @@ spec:
                       Maximum time that writes may be paused. If it is exceeded, the cutover is
                       aborted.
                     maxLength: 32
-                    pattern: ^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$
+                    minLength: 1
+                    pattern: ^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$
                     type: string
                 type: object
               defrag:
@@ -129,8 +130,8 @@ spec:
                     description: >-
                       Name of the Service, in the same namespace. It must not be headless or created
                       by the operator.
-                    maxLength: 253
-                    minLength: 1
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - service
@@ -167,16 +168,16 @@ spec:
                       name:
                         description: Name of the object.
                         maxLength: 253
-                        minLength: 1
+                        pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                         type: string
                     required:
                     - name
                     type: object
                   safetyBackup:
                     default: true
-                    description: >-
-                      Backs up the current data to the same backup store first. This is skipped if
-                      the cluster has no quorum.
+                    description: |-
+                      Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum
+                      or is hibernated.
                     type: boolean
                   source:
                     description: >-
@@ -185,9 +186,9 @@ spec:
                     nullable: true
                     properties:
                       artifact:
-                        description: >-
-                          Path of the artifact relative to the backup store's prefix, as in a backup's
-                          `status.artifact`.
+                        description: |-
+                          Path of the artifact relative to the backup store's prefix, as `kubectl metastore backups`
+                          prints it.
                         maxLength: 1024
                         minLength: 1
                         nullable: true
@@ -202,165 +203,21 @@ spec:
                         description: "`<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`)."
                         maxLength: 128
                         nullable: true
-                        pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$
+                        pattern: ^[a-z0-9][-a-z0-9]*/[a-z0-9][-a-z0-9]*$
                         type: string
-                      store:
-                        description: The backup store to restore from.
+                      storeRef:
+                        description: The MetaStoreBackupStore to restore from.
                         properties:
-                          azure:
-                            description: Azure Blob Storage.
-                            nullable: true
-                            properties:
-                              account:
-                                description: The storage account.
-                                maxLength: 63
-                                minLength: 1
-                                type: string
-                              container:
-                                description: The container.
-                                maxLength: 63
-                                minLength: 1
-                                type: string
-                              credentialsSecretRef:
-                                description: Secret with `AZURE_STORAGE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                nullable: true
-                                properties:
-                                  name:
-                                    description: Name of the object.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                required:
-                                - name
-                                type: object
-                              endpoint:
-                                default: ""
-                                description: Endpoint URL. Defaults to Azure's.
-                                maxLength: 512
-                                type: string
-                              prefix:
-                                default: ""
-                                description: Key prefix in the container. Defaults to the root.
-                                maxLength: 512
-                                type: string
-                            required:
-                            - account
-                            - container
-                            type: object
-                          compression:
-                            default: Zstd
-                            description: How artifacts are compressed.
-                            enum:
-                            - Zstd
-                            - "Off"
+                          name:
+                            description: Name of the object.
+                            maxLength: 253
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                             type: string
-                          encryptionKeyRef:
-                            description: |-
-                              Secret with the output of `age-keygen` under the key `age.key`. Artifacts are encrypted with it and cannot be
-                              restored without it, so keep a copy elsewhere. If unset, artifacts are not encrypted.
-                            nullable: true
-                            properties:
-                              name:
-                                description: Name of the object.
-                                maxLength: 253
-                                minLength: 1
-                                type: string
-                            required:
-                            - name
-                            type: object
-                          gcs:
-                            description: Google Cloud Storage.
-                            nullable: true
-                            properties:
-                              bucket:
-                                description: The bucket.
-                                maxLength: 255
-                                minLength: 1
-                                type: string
-                              credentialsSecretRef:
-                                description: Secret with `GOOGLE_SERVICE_ACCOUNT_KEY`. If unset, the Pod's identity is used.
-                                nullable: true
-                                properties:
-                                  name:
-                                    description: Name of the object.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                required:
-                                - name
-                                type: object
-                              prefix:
-                                default: ""
-                                description: Key prefix in the bucket. Defaults to the root.
-                                maxLength: 512
-                                type: string
-                            required:
-                            - bucket
-                            type: object
-                          pvc:
-                            description: A PersistentVolumeClaim.
-                            nullable: true
-                            properties:
-                              claimName:
-                                description: Name of the PVC, in the same namespace.
-                                maxLength: 253
-                                minLength: 1
-                                type: string
-                              prefix:
-                                default: ""
-                                description: Directory in the volume. Defaults to the root.
-                                maxLength: 512
-                                type: string
-                            required:
-                            - claimName
-                            type: object
-                          s3:
-                            description: Amazon S3 and compatible stores.
-                            nullable: true
-                            properties:
-                              bucket:
-                                description: The bucket.
-                                maxLength: 255
-                                minLength: 1
-                                type: string
-                              credentialsSecretRef:
-                                description: >-
-                                  Secret with `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. If unset, the
-                                  Pod's identity is used.
-                                nullable: true
-                                properties:
-                                  name:
-                                    description: Name of the object.
-                                    maxLength: 253
-                                    minLength: 1
-                                    type: string
-                                required:
-                                - name
-                                type: object
-                              endpoint:
-                                default: ""
-                                description: Endpoint URL. Defaults to Amazon S3.
-                                maxLength: 512
-                                type: string
-                              prefix:
-                                default: ""
-                                description: Key prefix in the bucket. Defaults to the root.
-                                maxLength: 512
-                                type: string
-                              region:
-                                default: ""
-                                description: Region. Defaults to `us-east-1`.
-                                maxLength: 64
-                                type: string
-                            required:
-                            - bucket
-                            type: object
+                        required:
+                        - name
                         type: object
-                        x-kubernetes-validations:
-                        - message: exactly one of s3, gcs, azure and pvc must be set
-                          rule: "[has(self.s3), has(self.gcs), has(self.azure), has(self.pvc)].filter(x, x).size() == 1"
                     required:
-                    - store
+                    - storeRef
                     type: object
                     x-kubernetes-validations:
                     - message: exactly one of artifact and history must be set
@@ -384,8 +241,8 @@ spec:
                     description: >-
                       Name of the Service, in the same namespace. It must not be headless or created
                       by the operator.
-                    maxLength: 253
-                    minLength: 1
+                    maxLength: 63
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - service

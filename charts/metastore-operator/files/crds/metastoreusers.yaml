@@ -42,7 +42,7 @@ spec:
                   name:
                     description: Name of the object.
                     maxLength: 253
-                    minLength: 1
+                    pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
                     type: string
                 required:
                 - name
@@ -193,6 +193,9 @@ spec:
         - spec
         title: MetaStoreUser
         type: object
+        x-kubernetes-validations:
+        - message: "the name must not be longer than 248 characters: it prefixes Secret names"
+          rule: self.metadata.name.size() <= 248
     served: true
     storage: true
     subresources:

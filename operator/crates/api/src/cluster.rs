@@ -5,18 +5,17 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Affinity, ResourceRequirements, Toleration};
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupStore, JobPodSettings, ScratchSpec};
 use crate::cluster_status::ClusterStatus;
 use crate::history::{HistorySpec, RESTORE_POINT_PATTERN};
-use crate::names;
+use crate::pods::{JobPodSettings, PodsSpec, with_requests};
 use crate::scalars::{DurationText, QuantityText};
-use crate::shared::{LocalReference, RetainPolicy};
+use crate::shared::{LocalReference, RetainPolicy, default_time_zone};
+use crate::store::BackupStore;
+use crate::{extra_config, formats, names};
 
 /// Desired state of a cluster.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
@@ -62,7 +61,7 @@ use crate::shared::{LocalReference, RetainPolicy};
     printcolumn(
         name = "Last-Backup",
         type_ = "string",
-        json_path = ".status.backup.lastSuccessful",
+        json_path = ".status.backup.lastVerified",
         priority = "1"
     ),
     printcolumn(
@@ -82,13 +81,14 @@ use crate::shared::{LocalReference, RetainPolicy};
 #[x_kube(validation = Rule::new("self.clusterDomain == oldSelf.clusterDomain").message("clusterDomain is immutable: it is part of the members' addresses").field_path(".clusterDomain"))]
 #[x_kube(validation = Rule::new("!(self.hibernated && oldSelf.hibernated && self.replicas != oldSelf.replicas)").message("replicas cannot change while the cluster is hibernated: no member is running").field_path(".replicas"))]
 #[x_kube(validation = Rule::new("!has(self.config.quota) || quantity(self.config.quota).compareTo(quantity(self.storage.size)) <= 0").message("config.quota must not be larger than storage.size").field_path(".config.quota"))]
+#[x_kube(validation = Rule::new("!has(self.config.quota) || !has(self.storage.autoGrow)").message("storage.autoGrow cannot raise an explicit config.quota: remove one of them").field_path(".storage.autoGrow"))]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterSpec {
     /// Number of voting members: 1, 3, 5 or 7. Three tolerate one failure, five tolerate two. Mutable; members are
     /// added and removed one at a time.
     #[serde(default = "default_replicas")]
     pub replicas: i32,
-    /// Server version, used as the image tag. Defaults to the version of the operator that created the cluster, even
+    /// MetaStore version, used as the image tag. Defaults to the version of the operator that created the cluster, even
     /// after an operator upgrade. Mutable: it can change to another patch release or to the next minor version.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(
@@ -108,7 +108,7 @@ pub struct ClusterSpec {
     /// DNS domain of the Kubernetes cluster, such as `cluster.local`. If empty, addresses end in `.svc`, which any Pod
     /// can resolve. Immutable.
     #[serde(default)]
-    #[schemars(length(max = 253))]
+    #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub cluster_domain: String,
     /// Source of the initial data. Immutable, except that `restore` may be removed and
     /// `mirror.allowAnonymousClients` may change.
@@ -117,24 +117,10 @@ pub struct ClusterSpec {
     /// The volume of each member.
     #[serde(default)]
     pub storage: StorageSpec,
-    /// CPU and memory of each member. No requests or limits by default. Mutable.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub resources: Option<ResourceRequirements>,
-    /// Pod placement of the members.
-    #[serde(default)]
-    pub scheduling: SchedulingSpec,
-    /// Settings for all Pods: members, backups and restores. Mutable; triggers a rolling restart.
+    /// Settings for the Pods of members, backups, restores and the archiver. Mutable; triggers a
+    /// rolling restart.
     #[serde(default)]
     pub pods: PodsSpec,
-    /// Settings for backup Pods and history archiver Pods. The first member of a restored cluster also uses `resources`
-    /// and `scratch` during the restore. Mutable; applies to new Pods.
-    #[serde(default)]
-    pub jobs: JobsSpec,
-    /// A partial PodTemplateSpec (`metadata`, `spec`) merged into the members' template, for settings that have no
-    /// dedicated field. An invalid overlay is not applied, and sets the Accepted condition to False. Mutable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "opaque_object")]
-    pub pod_overlay: Option<serde_json::Value>,
     /// Server configuration. Mutable; triggers a rolling restart.
     #[serde(default)]
     pub config: ServerConfig,
@@ -172,22 +158,28 @@ pub struct ClusterSpec {
     /// What happens to the volumes when this object is deleted.
     #[serde(default)]
     pub deletion: DeletionSpec,
-    /// Time without progress before the Progressing condition becomes False. The operation is not aborted.
+    /// Time without progress before the Stalled condition becomes True. The operation is not aborted.
     #[serde(default = "default_progress_deadline")]
     pub progress_deadline: DurationText,
 }
 
 impl ClusterSpec {
-    /// Returns the spec for a copy of this cluster, restored from a backup in the same namespace.
+    /// Returns the spec for a copy of this cluster, restored from one of the two sources.
     #[must_use]
-    pub fn restored_from(mut self, backup: &str) -> Self {
+    pub fn restored_from(
+        mut self,
+        backup_ref: Option<LocalReference>,
+        source: Option<RestoreSourceSpec>,
+    ) -> Self {
         self.paused = false;
         self.hibernated = false;
+        // Two Services cannot share a port.
+        self.service.node_port = None;
         self.bootstrap = BootstrapSpec {
             empty: None,
             restore: Some(RestoreBootstrap {
-                backup_ref: Some(LocalReference { name: backup.to_owned() }),
-                source: None,
+                backup_ref,
+                source,
                 latest_or_empty: None,
                 bump_revision: DEFAULT_BUMP_REVISION,
             }),
@@ -213,26 +205,20 @@ impl ClusterSpec {
 
     /// Returns the settings for this cluster's backup Pods.
     pub fn job_pod_settings(&self) -> JobPodSettings {
-        let Self { pods, jobs, scheduling, .. } = self;
-        let jobs = jobs.clone();
+        let pods = self.pods.clone();
+        let jobs = pods.jobs;
         JobPodSettings {
-            service_account_name: pods.service_account_name.clone(),
-            labels: pods.labels.clone(),
-            annotations: pods.annotations.clone(),
-            resources: jobs.resources.or(self.resources.clone().map(with_small_requests)),
-            node_selector: jobs.node_selector.unwrap_or_else(|| scheduling.node_selector.clone()),
-            tolerations: jobs.tolerations.unwrap_or_else(|| scheduling.tolerations.clone()),
+            service_account_name: pods.service_account.name,
+            labels: pods.labels,
+            annotations: pods.annotations,
+            // Small requests let the Pod fit on a node next to a member.
+            resources: jobs.resources.or(Some(with_requests(pods.resources, "50m", "64Mi"))),
+            node_selector: jobs.node_selector.unwrap_or(pods.node_selector),
+            tolerations: jobs.tolerations.unwrap_or(pods.tolerations),
             pull_secrets: self.image.pull_secrets.clone(),
             scratch: jobs.scratch,
         }
     }
-}
-
-/// Returns a member's limits with small requests, so that the Pod fits on a node next to a member.
-fn with_small_requests(member_resources: ResourceRequirements) -> ResourceRequirements {
-    let requests = [("cpu", "50m"), ("memory", "64Mi")];
-    let requests = requests.map(|(name, amount)| (name.to_owned(), Quantity(amount.to_owned())));
-    ResourceRequirements { requests: Some(BTreeMap::from(requests)), ..member_resources }
 }
 
 fn default_replicas() -> i32 {
@@ -243,60 +229,23 @@ fn default_progress_deadline() -> DurationText {
     "10m".into()
 }
 
-/// An object whose fields the API server preserves without validation.
-fn opaque_object(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
-    schemars::json_schema!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})
-}
-
-/// Settings for all Pods of a cluster.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct PodsSpec {
-    /// An existing service account, for example one with access to a backup store. Defaults to `<cluster>`, which the
-    /// operator creates without any permissions.
-    #[schemars(length(max = 253))]
-    pub service_account_name: String,
-    /// Additional labels. They cannot override the operator's labels.
-    #[schemars(extend("maxProperties" = 64))]
-    pub labels: BTreeMap<String, String>,
-    /// Additional annotations, for example to opt out of a service mesh.
-    #[schemars(extend("maxProperties" = 64))]
-    pub annotations: BTreeMap<String, String>,
-}
-
-/// Settings for backup Pods.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct JobsSpec {
-    /// CPU and memory. Defaults to a member's limits with small requests, so the Pods fit next to members.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub resources: Option<ResourceRequirements>,
-    /// Node selector. Defaults to that of the members.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub node_selector: Option<BTreeMap<String, String>>,
-    /// Tolerations. Defaults to those of the members.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 32))]
-    pub tolerations: Option<Vec<Toleration>>,
-    /// A volume for temporary data. Defaults to the node's disk.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub scratch: Option<ScratchSpec>,
-}
-
 /// A container image.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct ImageSpec {
-    /// Registry and repository. If empty, the operator's default is used.
-    #[schemars(length(max = 512))]
+    /// Registry and repository, without a tag. If empty, the operator's default is used.
+    #[schemars(regex(pattern = r"^([^\s/@]+/)*[-._a-z0-9]*$"), length(max = 512))]
     pub repository: String,
     /// Digest, such as `sha256:…`. If set, it is used instead of the tag.
-    #[schemars(length(max = 128))]
+    #[schemars(
+        regex(pattern = r"^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})?$"),
+        length(max = 135)
+    )]
     pub digest: String,
     /// Image pull policy.
     pub pull_policy: PullPolicy,
     /// Names of image pull Secrets.
-    #[schemars(length(max = 16))]
+    #[schemars(length(max = 16), inner(regex(pattern = formats::NAME), length(max = 253)))]
     pub pull_secrets: Vec<String>,
 }
 
@@ -354,7 +303,10 @@ impl Default for BootstrapSpec {
 pub struct MirrorBootstrap {
     /// Client URLs of the etcd members, such as `https://etcd-0.etcd-headless:2379`. Do not use etcd's client Service,
     /// which is later redirected to this cluster.
-    #[schemars(length(min = 1, max = 16))]
+    #[schemars(
+        length(min = 1, max = 16),
+        inner(regex(pattern = r"^(https?://)?[^\s/,]+/?$"), length(max = 512))
+    )]
     pub endpoints: Vec<String>,
     /// Secret with `ca.crt`, `tls.crt` and `tls.key` for connecting to etcd. If unset, etcd is verified against the
     /// image's CAs and no client certificate is sent. Not needed after the cutover.
@@ -381,7 +333,7 @@ pub struct RestoreBootstrap {
     pub backup_ref: Option<LocalReference>,
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub source: Option<RestoreSource>,
+    pub source: Option<RestoreSourceSpec>,
     /// The latest backup in a backup store, or an empty cluster if there is none. If PVCs remain from an earlier
     /// cluster with this name, their data is used instead. The same manifest therefore works for the first install, a
     /// reinstall and disaster recovery.
@@ -397,11 +349,11 @@ pub struct RestoreBootstrap {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LatestBackup {
-    /// The backup store. If it is unreadable, the cluster does not start.
-    pub store: BackupStore,
+    /// The MetaStoreBackupStore. If it is missing or unreadable, the cluster does not start.
+    pub store_ref: LocalReference,
     /// `<namespace>/<cluster>` of the cluster that was backed up. Defaults to this cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$"), length(max = 128))]
+    #[schemars(regex(pattern = formats::NAMESPACED_NAME), length(max = 128))]
     pub cluster: Option<String>,
 }
 
@@ -418,20 +370,42 @@ fn default_bump_revision() -> i64 {
 #[x_kube(validation = Rule::new("has(self.artifact) != has(self.history)").message("exactly one of artifact and history must be set"))]
 #[x_kube(validation = Rule::new("!has(self.at) || has(self.history)").message("source.at requires source.history: an artifact is a single point in time").field_path(".at"))]
 #[serde(rename_all = "camelCase")]
-pub struct RestoreSource {
-    /// The backup store to restore from.
-    pub store: BackupStore,
-    /// Path of the artifact relative to the backup store's prefix, as in a backup's `status.artifact`.
+pub struct RestoreSourceSpec {
+    /// The MetaStoreBackupStore to restore from.
+    pub store_ref: LocalReference,
+    /// Path of the artifact relative to the backup store's prefix, as `kubectl metastore backups`
+    /// prints it.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 1024))]
     pub artifact: Option<String>,
     /// `<namespace>/<cluster>` of the cluster that archived its history to this store (`spec.history`).
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(regex(pattern = r"^[a-z0-9][-a-z0-9]*/[a-z0-9][-.a-z0-9]*$"), length(max = 128))]
+    #[schemars(regex(pattern = formats::NAMESPACED_NAME), length(max = 128))]
     pub history: Option<String>,
     /// The point to restore: a quoted revision, or a time such as `2026-12-20T12:00:00Z`. Defaults to the latest.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = RESTORE_POINT_PATTERN), length(max = 64))]
+    pub at: Option<String>,
+}
+
+impl RestoreSourceSpec {
+    /// Returns the source in `store`, the spec of the MetaStoreBackupStore that `storeRef` names.
+    pub fn resolve(&self, store: BackupStore) -> RestoreSource {
+        let Self { artifact, history, at, .. } = self.clone();
+        RestoreSource { store, artifact, history, at }
+    }
+}
+
+/// A [`RestoreSourceSpec`] whose backup store has been looked up.
+#[derive(Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+pub struct RestoreSource {
+    /// The backup store.
+    pub store: BackupStore,
+    /// Path of the artifact relative to the backup store's prefix.
+    pub artifact: Option<String>,
+    /// `<namespace>/<cluster>` of the history archive.
+    pub history: Option<String>,
+    /// The point in the history archive.
     pub at: Option<String>,
 }
 
@@ -455,24 +429,32 @@ impl RestoreSource {
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("!has(self.autoGrow) || quantity(self.autoGrow.maxSize).compareTo(quantity(self.size)) >= 0").message("autoGrow.maxSize must not be smaller than size").field_path(".autoGrow.maxSize"))]
+#[x_kube(validation = Rule::new("quantity(self.size).compareTo(quantity('1Mi')) >= 0 && quantity(self.size).compareTo(quantity('1Pi')) <= 0").message("size must be between 1Mi and 1Pi").field_path(".size"))]
 #[serde(default = "StorageSpec::default", rename_all = "camelCase")]
 pub struct StorageSpec {
-    /// Volume size. Increasing it requires a storage class that allows expansion. Decreasing it has no effect.
+    /// Volume size. Increasing it requires a storage class that allows expansion. Volumes cannot shrink: a smaller
+    /// size sets the Accepted condition to False.
     pub size: QuantityText,
     /// Storage class. If unset, the Kubernetes default is used. Mutable: members with another class are replaced one
     /// at a time, each after its replacement has become a voter.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(length(max = 253))]
+    #[schemars(regex(pattern = formats::OPTIONAL_NAME), length(max = 253))]
     pub storage_class_name: Option<String>,
-    /// Expands the volumes automatically when the database reaches its quota. Off by default. Mutable.
+    /// Additional labels of the PVCs. Mutable.
+    #[schemars(schema_with = "formats::labels")]
+    pub labels: BTreeMap<String, String>,
+    /// Additional annotations of the PVCs. Mutable.
+    #[schemars(schema_with = "formats::annotations")]
+    pub annotations: BTreeMap<String, String>,
+    /// Expands the volumes automatically before the store is full. Off by default. Mutable.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auto_grow: Option<AutoGrow>,
     /// Retention policy for the volumes of former members.
     pub retain: RetainSpec,
 }
 
-/// Expands the volumes and the quota when the store is still full after a compaction. Has no effect if `config.quota`
-/// is set, and does not change `size`. The storage class must allow expansion.
+/// Expands the volumes and the quota when 80% of the quota is still in use after a compaction, or
+/// when 90% is in use. Does not change `size`. The storage class must allow expansion.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AutoGrow {
@@ -493,6 +475,8 @@ impl Default for StorageSpec {
         Self {
             size: "10Gi".into(),
             storage_class_name: None,
+            labels: BTreeMap::new(),
+            annotations: BTreeMap::new(),
             auto_grow: None,
             retain: RetainSpec::default(),
         }
@@ -513,70 +497,18 @@ impl Default for RetainSpec {
     }
 }
 
-/// Pod placement of the members.
-#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct SchedulingSpec {
-    /// Whether to spread members across nodes and zones.
-    pub spread: Spread,
-    /// Node labels that define failure domains. With `Required`, nodes missing any of them are not used.
-    #[schemars(length(max = 4))]
-    pub topology_keys: Vec<String>,
-    /// How long one node or zone may hold a quorum before the operator replaces a member there, if another node is
-    /// available. The new member is added first. `0s` disables rebalancing.
-    pub rebalance_after: DurationText,
-    /// Priority class of the Pods, if any.
-    #[schemars(length(max = 253))]
-    pub priority_class_name: String,
-    /// Node selector of the Pods.
-    pub node_selector: BTreeMap<String, String>,
-    /// Tolerations of the Pods.
-    #[schemars(length(max = 32))]
-    pub tolerations: Vec<Toleration>,
-    /// Affinity of the Pods, as in a PodSpec.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[schemars(schema_with = "opaque_object")]
-    pub affinity: Option<Affinity>,
-}
-
-impl Default for SchedulingSpec {
-    fn default() -> Self {
-        Self {
-            spread: Spread::default(),
-            topology_keys: vec![
-                "topology.kubernetes.io/zone".into(),
-                "kubernetes.io/hostname".into(),
-            ],
-            rebalance_after: "10m".into(),
-            priority_class_name: String::new(),
-            node_selector: BTreeMap::new(),
-            tolerations: Vec::new(),
-            affinity: None,
-        }
-    }
-}
-
-/// Whether to spread members across nodes and zones.
-#[derive(JsonSchema, Clone, Copy, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
-pub enum Spread {
-    /// Do not spread.
-    Off,
-    /// Spread where possible.
-    #[default]
-    Preferred,
-    /// A member stays pending unless it gets its own failure domain. Nodes missing a topology key are not used.
-    Required,
-}
-
 /// Server configuration.
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("self.extraConfig.all(key, !(key in ['name', 'data-dir', 'wal-dir', 'initial-cluster', 'initial-cluster-state', 'initial-cluster-token', 'initial-advertise-peer-urls', 'advertise-client-urls', 'listen-client-urls', 'listen-peer-urls', 'listen-metrics-urls', 'force-new-cluster', 'client-transport-security', 'peer-transport-security', 'discovery', 'discovery-srv', 'audit-level']))").message("extraConfig must not contain keys that the operator sets: identity, addresses, TLS, bootstrap and the audit level").field_path(".extraConfig"))]
 #[x_kube(validation = Rule::new("[duration(self.heartbeatInterval)].all(beat, beat + beat + beat + beat + beat <= duration(self.electionTimeout))").message("electionTimeout must be at least five heartbeats").field_path(".electionTimeout"))]
+#[x_kube(validation = Rule::new("duration(self.heartbeatInterval) >= duration('1ms') && duration(self.electionTimeout) <= duration('50s')").message("heartbeatInterval must be at least 1ms, and electionTimeout at most 50s"))]
+#[x_kube(validation = Rule::new("!has(self.quota) || quantity(self.quota).compareTo(quantity('64Ki')) >= 0").message("quota must be at least 64Ki").field_path(".quota"))]
+#[x_kube(validation = Rule::new("self.extraEnvironment.all(key, !key.startsWith('ETCD_') && !key.startsWith('METASTORE_'))").message("members ignore ETCD_* and METASTORE_* variables, because they have a config file: use extraConfig").field_path(".extraEnvironment"))]
 #[serde(default = "ServerConfig::default", rename_all = "camelCase")]
 pub struct ServerConfig {
-    /// Store size above which writes are rejected. If unset or larger than the smallest volume, the quota is 20% of
-    /// that volume's actual capacity, because the files on disk can reach five times the quota.
+    /// Store size above which writes are rejected. Defaults to 20% of the smallest volume, because the
+    /// files on disk can reach five times the quota. A higher quota waits until the volumes are large
+    /// enough. A lower one is rejected if the data does not fit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quota: Option<QuantityText>,
     /// Automatic compaction by the server.
@@ -589,10 +521,11 @@ pub struct ServerConfig {
     pub log_level: LogLevel,
     /// Which calls get a line in the members' logs. Changing it restarts the members one by one.
     pub audit_level: AuditLevel,
-    /// Additional keys for the server's config file. Identity, address, TLS and bootstrap keys are rejected.
-    #[schemars(extend("maxProperties" = 64))]
+    /// Additional keys for the server's config file. Keys that are unknown, have no effect or are set by
+    /// the operator are rejected.
+    #[schemars(schema_with = "extra_config::schema")]
     pub extra_config: BTreeMap<String, String>,
-    /// Additional environment variables for the server.
+    /// Additional environment variables for the server, such as `HTTPS_PROXY`.
     #[schemars(extend("maxProperties" = 64))]
     pub extra_environment: BTreeMap<String, String>,
 }
@@ -622,7 +555,10 @@ pub struct CompactionSpec {
     pub mode: CompactionMode,
     /// How much history to keep: a duration (`1h`) for Periodic, a count (`10000`) for Revision. The operator compacts
     /// earlier if the database reaches 80% of its quota. `0` disables compaction until the store is full.
-    #[schemars(regex(pattern = r"^[0-9]+(ms|s|m|h)?$"), length(max = 32))]
+    #[schemars(
+        regex(pattern = r"^(0|[1-9][0-9]{0,11}|[1-9][0-9]{0,5}(ms|s|m|h)|[1-9][0-9]{0,3}d)$"),
+        length(max = 32)
+    )]
     pub retention: String,
 }
 
@@ -677,6 +613,9 @@ pub enum AuditLevel {
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.client.mode == 'Disabled' || has(self.issuer)").message("issuer must be set when clients use TLS").field_path(".issuer"))]
 #[x_kube(validation = Rule::new("self.peer.mode == 'Required' || oldSelf.peer.mode == 'Disabled'").message("peer.mode cannot go back to Disabled").field_path(".peer.mode"))]
+#[x_kube(validation = Rule::new("self.duration.matches('^[1-9][0-9]*d') || duration(self.duration) >= duration('10s')").message("duration must be at least 10s").field_path(".duration"))]
+#[x_kube(validation = Rule::new("self.renewBefore.matches('[1-9]')").message("renewBefore must not be zero").field_path(".renewBefore"))]
+#[x_kube(validation = Rule::new("self.client.altNames.size() == 0 || !has(self.issuer) || !has(self.issuer.secrets)").message("client.altNames has no effect on your own certificates in issuer.secrets").field_path(".client.altNames"))]
 #[serde(default = "TlsSpec::default", rename_all = "camelCase")]
 pub struct TlsSpec {
     /// TLS between clients and members.
@@ -709,6 +648,7 @@ impl Default for TlsSpec {
 #[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
 #[x_kube(validation = Rule::new("self.mode == oldSelf.mode || self.mode == 'Permissive' || oldSelf.mode == 'Permissive'").message("change mode between Disabled and Required in two steps, with Permissive in between, so that clients can connect at all times").field_path(".mode"))]
+#[x_kube(validation = Rule::new("!self.clientAuth || self.mode != 'Disabled'").message("clientAuth needs TLS: set mode to Required").field_path(".clientAuth"))]
 #[serde(default = "ClientTls::default", rename_all = "camelCase")]
 pub struct ClientTls {
     /// Whether clients must use TLS. A change triggers a rolling restart. For a cluster in use, set `Permissive`
@@ -717,8 +657,11 @@ pub struct ClientTls {
     /// Whether clients must present a certificate signed by the CA. Applies only to TLS connections.
     pub client_auth: bool,
     /// Additional subject alternative names for the server certificate, such as a load balancer's name or address.
-    /// Ignored with `issuer.secrets`. Mutable; members reload the certificate without a restart.
-    #[schemars(length(max = 64))]
+    /// Mutable; members reload the certificate without a restart.
+    #[schemars(
+        length(max = 64),
+        inner(regex(pattern = r"^(\*\.)?[-.:A-Za-z0-9]+$"), length(max = 253))
+    )]
     pub alt_names: Vec<String>,
 }
 
@@ -836,7 +779,7 @@ pub struct CertManagerIssuer {
 #[serde(rename_all = "camelCase")]
 pub struct IssuerReference {
     /// Name of the issuer.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub name: String,
     /// `Issuer` or `ClusterIssuer`.
     #[serde(default = "default_issuer_kind")]
@@ -872,14 +815,14 @@ impl Default for OperatorCa {
 #[serde(rename_all = "camelCase")]
 pub struct TlsSecrets {
     /// Secret with the server certificate, which must be valid for the Service and member names.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub server: String,
     /// Secret with the peer certificate, valid for `*.<cluster>-peer.<namespace>.svc` as both server and client. Its
     /// CA must not issue this name to clients: such a certificate grants full access to the cluster.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub peer: String,
     /// Secret with the client certificate for the operator and its Jobs.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub client: String,
 }
 
@@ -988,22 +931,20 @@ pub struct MaintenanceSpec {
 }
 
 /// A maintenance window.
-#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[x_kube(crates(kube_core = "::kube_core"))]
+#[x_kube(validation = Rule::new("self.duration.matches('[1-9]')").message("duration must not be zero: the window would never open").field_path(".duration"))]
 #[serde(rename_all = "camelCase")]
 pub struct MaintenanceWindow {
     /// Start of the window, as a five-field cron expression.
-    #[schemars(length(min = 1, max = 100))]
+    #[schemars(schema_with = "formats::cron")]
     pub schedule: String,
     /// Length of the window.
     pub duration: DurationText,
     /// Time zone of the schedule, such as `Europe/Berlin`.
     #[serde(default = "default_time_zone")]
-    #[schemars(length(max = 64))]
+    #[schemars(schema_with = "formats::time_zone")]
     pub time_zone: String,
-}
-
-pub(crate) fn default_time_zone() -> String {
-    "UTC".into()
 }
 
 /// When the operator defragments members.
@@ -1024,14 +965,46 @@ impl Default for DefragSpec {
 }
 
 /// The client Service.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
+#[derive(KubeSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[x_kube(crates(kube_core = "::kube_core"))]
+#[x_kube(validation = Rule::new("self.type != 'ClusterIP' || !(has(self.nodePort) || has(self.externalTrafficPolicy))").message("nodePort and externalTrafficPolicy need the type NodePort or LoadBalancer"))]
+#[x_kube(validation = Rule::new("self.type == 'LoadBalancer' || (!has(self.loadBalancerClass) && self.loadBalancerSourceRanges.size() == 0)").message("loadBalancerClass and loadBalancerSourceRanges need the type LoadBalancer"))]
+#[serde(default = "ServiceSpec::default", rename_all = "camelCase")]
 pub struct ServiceSpec {
     /// Service type.
     #[serde(rename = "type")]
     pub service_type: ServiceType,
-    /// Annotations of the Service.
+    /// Additional labels.
+    #[schemars(schema_with = "formats::labels")]
+    pub labels: BTreeMap<String, String>,
+    /// Annotations, for example for a cloud's load balancer.
+    #[schemars(schema_with = "formats::annotations")]
     pub annotations: BTreeMap<String, String>,
+    /// The port on every node. If unset, Kubernetes picks one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1, max = 65535))]
+    pub node_port: Option<i32>,
+    /// The load balancer implementation. If unset, the Kubernetes default is used.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = formats::LABEL_KEY), length(max = 317))]
+    pub load_balancer_class: Option<String>,
+    /// The CIDRs from which the load balancer accepts connections. If empty, it accepts all.
+    #[schemars(
+        length(max = 64),
+        inner(regex(pattern = r"^[.:0-9A-Fa-f]+/[0-9]{1,3}$"), length(max = 64))
+    )]
+    pub load_balancer_source_ranges: Vec<String>,
+    /// `Cluster` (the default) or `Local`, as in a Service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(regex(pattern = "^(Cluster|Local)$"), length(max = 16))]
+    pub external_traffic_policy: Option<String>,
+    /// `SingleStack` (the default), `PreferDualStack` or `RequireDualStack`, as in a Service.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        regex(pattern = "^(SingleStack|PreferDualStack|RequireDualStack)$"),
+        length(max = 16)
+    )]
+    pub ip_family_policy: Option<String>,
 }
 
 /// Type of a Service.
@@ -1062,23 +1035,35 @@ impl Default for PdbSpec {
 }
 
 /// The NetworkPolicy.
-#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
-#[serde(default, rename_all = "camelCase")]
+#[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
+#[x_kube(crates(kube_core = "::kube_core"))]
+#[x_kube(validation = Rule::new("self.enabled || self.clientPodLabels.size() + self.clientNamespaces.size() + self.metricsNamespaces.size() == 0").message("clientPodLabels, clientNamespaces and metricsNamespaces need enabled: true").field_path(".enabled"))]
+#[serde(default = "NetworkPolicySpec::default", rename_all = "camelCase")]
 pub struct NetworkPolicySpec {
-    /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the peer port.
+    /// Whether to create a NetworkPolicy. If the network plugin enforces it, only members can reach the
+    /// peer port. The other ports are open to all Pods, unless a field below restricts them.
     pub enabled: bool,
-    /// Labels of the client Pods in this namespace. If set, only these Pods, members, backups and the operator can
-    /// reach the client port. If empty, all ports except 2380 are open to all Pods.
+    /// Restricts the client port to the Pods with these labels, in this namespace and in
+    /// `clientNamespaces`. Members, backups and the operator always have access.
+    #[schemars(schema_with = "formats::selector")]
     pub client_pod_labels: BTreeMap<String, String>,
-    /// With `clientPodLabels`: additional namespaces that may reach the metrics port, such as that of Prometheus. If
-    /// empty, the port is open to all Pods.
-    #[schemars(length(max = 16), inner(length(min = 1, max = 63)))]
+    /// Restricts the client port to the Pods in this namespace and in these.
+    #[schemars(length(max = 64), inner(regex(pattern = formats::NAMESPACE), length(max = 63)))]
+    pub client_namespaces: Vec<String>,
+    /// Restricts the metrics port to these namespaces, such as that of Prometheus, and to the
+    /// operator.
+    #[schemars(length(max = 16), inner(regex(pattern = formats::NAMESPACE), length(max = 63)))]
     pub metrics_namespaces: Vec<String>,
 }
 
 impl Default for NetworkPolicySpec {
     fn default() -> Self {
-        Self { enabled: true, client_pod_labels: BTreeMap::new(), metrics_namespaces: Vec::new() }
+        Self {
+            enabled: true,
+            client_pod_labels: BTreeMap::new(),
+            client_namespaces: Vec::new(),
+            metrics_namespaces: Vec::new(),
+        }
     }
 }
 
@@ -1089,6 +1074,7 @@ pub struct MonitoringSpec {
     /// Whether to create Prometheus Operator PodMonitors for the members and the archiver.
     pub pod_monitor: MonitorMode,
     /// Additional PodMonitor labels for Prometheus to select on. They override the operator's `monitoring.labels`.
+    #[schemars(schema_with = "formats::labels")]
     pub labels: BTreeMap<String, String>,
 }
 

@@ -27,7 +27,7 @@ pub struct ClusterStatus {
     /// Name of the leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader: Option<String>,
-    /// The oldest running server version.
+    /// The oldest MetaStore version that a member runs. Absent if the image is pinned by digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Storage version reported by the members.
@@ -58,13 +58,13 @@ pub struct ClusterStatus {
     /// State of the live migration from etcd, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mirror: Option<MirrorStatus>,
-    /// Database size and quota.
+    /// Database size and quota, as last reported by the members.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub capacity: Option<CapacityStatus>,
     /// Active alarms.
     #[serde(default)]
     pub alarms: Vec<String>,
-    /// Backups of this cluster.
+    /// The newest verified backup of this cluster, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupSummary>,
     /// State of the history archive. Only present if `spec.history` is set.
@@ -73,9 +73,9 @@ pub struct ClusterStatus {
     /// Certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificatesStatus>,
-    /// Client URLs.
+    /// URL of the client Service.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub endpoints: Option<EndpointsStatus>,
+    pub endpoint: Option<String>,
     /// The conditions. All of them are always present.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
@@ -126,7 +126,7 @@ pub struct MemberStatus {
     /// When the member entered this state.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub since: Option<Time>,
-    /// Server version.
+    /// MetaStore version. Absent if the image is pinned by digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     /// Node that the member runs on.
@@ -191,7 +191,7 @@ pub enum MemberState {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
-    /// Type of the operation. Matches the `reason` of the Progressing condition.
+    /// Type of the operation. Matches the `reason` of the Reconciling condition.
     #[serde(rename = "type")]
     pub operation: String,
     /// The current step.
@@ -246,8 +246,10 @@ pub enum MirrorPhase {
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct CapacityStatus {
-    /// Quota in bytes.
+    /// The quota that is in effect, in bytes.
     pub quota_bytes: i64,
+    /// Bytes that count towards the quota.
+    pub quota_used_bytes: i64,
     /// Size of the largest member database, in human-readable form.
     #[serde(rename = "maxDBSize")]
     pub max_db_size: String,
@@ -255,22 +257,16 @@ pub struct CapacityStatus {
     pub quota_used_percent: i64,
 }
 
-/// Backups of a cluster.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+/// The newest verified backup of a cluster.
+#[derive(JsonSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BackupSummary {
-    /// Name of the last completed backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_successful: Option<String>,
-    /// Revision of that backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_revision: Option<i64>,
-    /// When that backup was taken.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub recovery_point: Option<Time>,
-    /// Name of the last verified backup.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_verified: Option<String>,
+    /// Name of the backup.
+    pub last_verified: String,
+    /// Its revision.
+    pub revision: i64,
+    /// When it was taken.
+    pub recovery_point: Time,
 }
 
 /// Certificates.
@@ -280,14 +276,4 @@ pub struct CertificatesStatus {
     /// The earliest expiry time of any certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub next_expiry: Option<Time>,
-}
-
-/// Client URLs.
-#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct EndpointsStatus {
-    /// URL for reads and writes.
-    pub client: String,
-    /// URL for reads.
-    pub read: String,
 }

@@ -1,14 +1,10 @@
 //! Condition types and reasons. They are part of the API: scripts match on them.
 
-/// The spec, its `podOverlay` and the objects that it references are usable.
+/// The whole spec is in effect, and the objects that it references are usable.
 pub const ACCEPTED: &str = "Accepted";
 /// The cluster is serving linearizable reads and writes.
 pub const AVAILABLE: &str = "Available";
-/// An operation is making progress.
-pub const PROGRESSING: &str = "Progressing";
-/// Redundancy or functionality is reduced.
-pub const DEGRADED: &str = "Degraded";
-/// Every member is ready.
+/// The cluster has as many members as its spec, and each of them is serving.
 pub const ALL_MEMBERS_READY: &str = "AllMembersReady";
 /// Every member runs the desired template.
 pub const ALL_MEMBERS_UPDATED: &str = "AllMembersUpdated";
@@ -16,7 +12,7 @@ pub const ALL_MEMBERS_UPDATED: &str = "AllMembersUpdated";
 pub const CLUSTER_ID_CONSISTENT: &str = "ClusterIDConsistent";
 /// No storage is corrupt, no alarm is active, and the database is not near its quota.
 pub const STORAGE_HEALTHY: &str = "StorageHealthy";
-/// The last backup and the history archive are recent and verified.
+/// The newest verified backup is not overdue, and the history archive is up to date.
 pub const BACKUP_HEALTHY: &str = "BackupHealthy";
 /// TLS handshakes succeed and no certificate expires soon.
 pub const CERTIFICATES_READY: &str = "CertificatesReady";
@@ -39,11 +35,9 @@ pub const RECONCILING: &str = "Reconciling";
 pub const STALLED: &str = "Stalled";
 
 /// All conditions of a cluster, in display order. They are always present.
-pub const CLUSTER_CONDITIONS: [&str; 15] = [
+pub const CLUSTER_CONDITIONS: [&str; 13] = [
     ACCEPTED,
     AVAILABLE,
-    PROGRESSING,
-    DEGRADED,
     ALL_MEMBERS_READY,
     ALL_MEMBERS_UPDATED,
     CLUSTER_ID_CONSISTENT,
@@ -63,12 +57,20 @@ pub mod reasons {
     pub const AS_EXPECTED: &str = "AsExpected";
     /// Not known yet.
     pub const UNKNOWN: &str = "Unknown";
-    /// `spec.podOverlay` is not a valid Pod template.
-    pub const INVALID_OVERLAY: &str = "InvalidOverlay";
     /// The spec has an invalid value that the schema cannot catch.
     pub const INVALID_SPEC: &str = "InvalidSpec";
     /// A referenced Secret is missing or lacks a key.
     pub const SECRET_NOT_FOUND: &str = "SecretNotFound";
+    /// A referenced MetaStoreBackupStore does not exist.
+    pub const STORE_NOT_FOUND: &str = "StoreNotFound";
+    /// A referenced MetaStoreCluster does not exist.
+    pub const CLUSTER_NOT_FOUND: &str = "ClusterNotFound";
+    /// The operator cannot decode the object, and skips it.
+    pub const UNDECODABLE: &str = "Undecodable";
+    /// The spec would lower the quota to less than the data needs.
+    pub const QUOTA_BELOW_DATA: &str = "QuotaBelowData";
+    /// `storage.size` is smaller than the volumes.
+    pub const VOLUMES_CANNOT_SHRINK: &str = "VolumesCannotShrink";
     /// There is no upgrade path from the running version to `spec.version`.
     pub const UNSUPPORTED_VERSION_CHANGE: &str = "UnsupportedVersionChange";
     /// The operator lacks a permission.
@@ -119,8 +121,6 @@ pub mod reasons {
     pub const RECONCILE_FAILED: &str = "ReconcileFailed";
     /// A read from the Kubernetes API failed, so no action is taken. The read will be retried.
     pub const OBSERVATION_FAILED: &str = "ObservationFailed";
-    /// There is nothing to do.
-    pub const IDLE: &str = "Idle";
     /// A member is not responding.
     pub const MEMBER_DOWN: &str = "MemberDown";
     /// A member has been slow for longer than `unhealthyAfter`.
@@ -155,7 +155,15 @@ pub mod reasons {
     pub const RESIZE_PENDING: &str = "ResizePending";
     /// There is no backup schedule.
     pub const NO_SCHEDULE: &str = "NoSchedule";
-    /// The last backup is too old.
+    /// A backup schedule can never run.
+    pub const INVALID_SCHEDULE: &str = "InvalidSchedule";
+    /// No backup of this cluster has been verified.
+    pub const NOT_VERIFIED: &str = "NotVerified";
+    /// A backup object was recreated, and its artifact has not been found in the backup store yet.
+    pub const RECREATED: &str = "Recreated";
+    /// The artifact of a recreated backup object is gone or unreadable.
+    pub const ARTIFACT_UNAVAILABLE: &str = "ArtifactUnavailable";
+    /// The newest verified backup is too old.
     pub const BACKUP_OVERDUE: &str = "BackupOverdue";
     /// The last backup could not be restored, or its data does not match.
     pub const VERIFICATION_FAILED: &str = "VerificationFailed";
@@ -183,7 +191,7 @@ pub mod reasons {
     pub const ANNOTATION: &str = "Annotation";
     /// One node holds a quorum.
     pub const QUORUM_ON_ONE_NODE: &str = "QuorumOnOneNode";
-    /// One zone, or another domain of `scheduling.topologyKeys`, holds a quorum.
+    /// One zone, or another domain of `pods.topologyKeys`, holds a quorum.
     pub const QUORUM_IN_ONE_ZONE: &str = "QuorumInOneZone";
     /// The rolling restart is deferred to the next maintenance window.
     pub const UPDATE_DEFERRED: &str = "UpdateDeferred";

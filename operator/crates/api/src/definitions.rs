@@ -4,11 +4,13 @@ use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::{
     CustomResourceDefinition, JSON, ValidationRule,
 };
 use kube_core::CustomResourceExt;
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::backup::MetaStoreBackup;
 use crate::cluster::MetaStoreCluster;
+use crate::formats;
 use crate::schedule::MetaStoreBackupSchedule;
+use crate::store::MetaStoreBackupStore;
 use crate::task::MetaStoreTask;
 use crate::user::MetaStoreUser;
 
@@ -18,16 +20,28 @@ const HEADER: &str =
 
 /// Returns the CRDs of all kinds.
 pub fn definitions() -> Vec<CustomResourceDefinition> {
-    // Derived names must fit Kubernetes' limit of 63 characters.
-    let limits = [
-        (MetaStoreCluster::crd(), 46, "member"),
-        (MetaStoreBackup::crd(), 56, "Job"),
-        (MetaStoreBackupSchedule::crd(), 41, "backup"),
+    // Derived names must fit Kubernetes' limits.
+    let limit = |max: usize, child: &str| {
+        let message =
+            format!("the name must not be longer than {max} characters: it prefixes {child} names");
+        name_rule(format!("self.metadata.name.size() <= {max}"), message)
+    };
+    let service_name = name_rule(
+        "self.metadata.name.matches('^[a-z][-a-z0-9]*$')".to_owned(),
+        "the name must start with a letter and have no dots: it is the name of a Service"
+            .to_owned(),
+    );
+
+    let all = [
+        (MetaStoreCluster::crd(), vec![limit(46, "member"), service_name]),
+        (MetaStoreBackupStore::crd(), vec![]),
+        (MetaStoreBackup::crd(), vec![limit(56, "Job")]),
+        (MetaStoreBackupSchedule::crd(), vec![limit(41, "backup")]),
+        (MetaStoreTask::crd(), vec![]),
+        (MetaStoreUser::crd(), vec![limit(248, "Secret")]),
     ];
-    let limited = limits.map(|(definition, max, child)| with_name_limit(definition, max, child));
-    let others = [MetaStoreTask::crd(), MetaStoreUser::crd()];
-    let all = limited.into_iter().chain(others);
-    all.map(with_default_status).map(without_unknown_formats).collect()
+    let all = all.into_iter().map(|(definition, rules)| with_rules(definition, rules));
+    all.map(with_default_status).map(with_exact_schema).collect()
 }
 
 /// Returns the OpenAPI schema of a CRD's only version.
@@ -35,22 +49,18 @@ pub fn root_schema(definition: &CustomResourceDefinition) -> Value {
     json!(definition.spec.versions[0].schema)["openAPIV3Schema"].clone()
 }
 
-fn with_name_limit(
+fn name_rule(rule: String, message: String) -> ValidationRule {
+    ValidationRule { rule, message: Some(message), ..ValidationRule::default() }
+}
+
+fn with_rules(
     mut definition: CustomResourceDefinition,
-    max_length: usize,
-    child: &str,
+    rules: Vec<ValidationRule>,
 ) -> CustomResourceDefinition {
-    let rule = ValidationRule {
-        rule: format!("self.metadata.name.size() <= {max_length}"),
-        message: Some(format!(
-            "the name must not be longer than {max_length} characters: it prefixes {child} names"
-        )),
-        ..ValidationRule::default()
-    };
     for version in &mut definition.spec.versions {
         let schema = version.schema.as_mut();
         if let Some(schema) = schema.and_then(|schema| schema.open_api_v3_schema.as_mut()) {
-            schema.x_kubernetes_validations = Some(vec![rule.clone()]);
+            schema.x_kubernetes_validations = (!rules.is_empty()).then(|| rules.clone());
         }
     }
     definition
@@ -67,24 +77,71 @@ fn with_default_status(mut definition: CustomResourceDefinition) -> CustomResour
     definition
 }
 
-/// Drops the `uint*` formats, which Kubernetes warns about. `minimum` already expresses the constraint.
-fn without_unknown_formats(definition: CustomResourceDefinition) -> CustomResourceDefinition {
-    fn strip_formats(value: &mut Value) {
-        match value {
-            Value::Object(fields) => {
-                let format = fields.get("format").and_then(Value::as_str);
-                if format.is_some_and(|format| format.starts_with("uint")) {
-                    fields.remove("format");
-                }
-                fields.values_mut().for_each(strip_formats);
+/// Calls `visit` with the field name and the schema of everything in `schema`.
+fn visit_schemas(name: &str, schema: &mut Value, visit: &impl Fn(&str, &mut Map<String, Value>)) {
+    let Some(schema) = schema.as_object_mut() else { return };
+    visit(name, schema);
+
+    for (keyword, inner) in schema {
+        match (keyword.as_str(), inner) {
+            ("properties", Value::Object(fields)) => {
+                fields.iter_mut().for_each(|(name, field)| visit_schemas(name, field, visit));
             }
-            Value::Array(values) => values.iter_mut().for_each(strip_formats),
+            ("items" | "additionalProperties", inner) => visit_schemas(name, inner, visit),
             _ => {}
         }
     }
+}
+
+/// Narrows the schema to what the Rust types can decode.
+fn with_exact_schema(definition: CustomResourceDefinition) -> CustomResourceDefinition {
     let mut value = serde_json::to_value(&definition).expect("definitions are plain data");
-    strip_formats(&mut value);
-    serde_json::from_value(value).expect("removing a format keeps the CRD valid")
+    let root = &mut value["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    visit_schemas("", root, &narrow_scalar);
+
+    let pods = "/properties/spec/properties/pods/properties";
+    if let Some(overlay) = root.pointer_mut(&format!("{pods}/overlay/properties")) {
+        for (name, schema) in overlay.as_object_mut().into_iter().flatten() {
+            visit_schemas(name, schema, &trim_pod_template);
+        }
+    }
+    serde_json::from_value(value).expect("the CRD is still valid")
+}
+
+fn narrow_scalar(name: &str, schema: &mut Map<String, Value>) {
+    let format = schema.get("format").and_then(Value::as_str).unwrap_or_default().to_owned();
+    // Kubernetes warns about these formats. `minimum` already expresses the constraint.
+    if format.starts_with("uint") {
+        schema.remove("format");
+    }
+
+    let is_int_or_string = schema.contains_key("x-kubernetes-int-or-string");
+    if is_int_or_string && name != "port" {
+        schema.insert("pattern".to_owned(), formats::QUANTITY.into());
+        schema.remove("description");
+        return;
+    }
+
+    let (min, max) = match format.as_str() {
+        _ if is_int_or_string => (1, u32::from(u16::MAX)),
+        "int32" => (i32::MIN, i32::MAX.unsigned_abs()),
+        "uint32" => (0, u32::MAX),
+        _ => return,
+    };
+    schema.entry("minimum").or_insert(min.into());
+    schema.entry("maximum").or_insert(max.into());
+}
+
+/// Adapts the schema of a Pod template to an overlay. With its descriptions, the CRD would be too
+/// large for `kubectl apply`.
+fn trim_pod_template(name: &str, schema: &mut Map<String, Value>) {
+    schema.remove("description");
+    if name == "spec" {
+        schema.remove("required");
+    }
+    if let ("metadata", Some(Value::Object(fields))) = (name, schema.get_mut("properties")) {
+        fields.retain(|name, _| name == "labels" || name == "annotations");
+    }
 }
 
 /// Returns the path, relative to the repository root, and the contents of each generated file.
@@ -109,9 +166,9 @@ fn values_schema() -> String {
         to_strict_schema(&root_schema(&definition)["properties"]["spec"])
     };
     let mut schedule = spec_of(MetaStoreBackupSchedule::crd());
-    // The chart sets `clusterRef` itself.
+    // The chart sets `clusterRef` itself, and has a default for `storeRef`.
     schedule["properties"]["clusterRef"] = json!(false);
-    schedule["required"] = json!(["schedule", "store"]);
+    schedule["required"] = json!(["schedule"]);
     let string_map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     let schema = json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
@@ -123,10 +180,11 @@ fn values_schema() -> String {
             // For the `condition` of a parent chart's dependency.
             "enabled": {"type": "boolean"},
             "nameOverride": {"type": "string"},
-            "fullnameOverride": {"type": "string", "pattern": "^([a-z0-9]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
+            "fullnameOverride": {"type": "string", "pattern": "^([a-z]([-a-z0-9]{0,44}[a-z0-9])?)?$"},
             "labels": string_map,
             "annotations": string_map,
             "spec": spec_of(MetaStoreCluster::crd()),
+            "backupStore": spec_of(MetaStoreBackupStore::crd()),
             "backups": {"type": "object", "additionalProperties": schedule},
             "test": {
                 "type": "object",
@@ -192,7 +250,7 @@ The kinds of `metastore.io/v1alpha1`, field by field. `kubectl explain metastore
             short.join("`, `")
         ));
         for part in ["spec", "status"] {
-            let schema = &root["properties"][part];
+            let Some(schema) = root["properties"].get(part) else { continue };
             page.push_str(&format!("\n### {kind}: {part}\n\n"));
             page.push_str("| Field | Type | Default | Description |\n|---|---|---|---|\n");
             write_fields(&mut page, schema, "");
@@ -229,8 +287,8 @@ fn write_fields(page: &mut String, schema: &Value, prefix: &str) {
         let description = str_at(field, "description").replace('\n', " ").replace('|', "\\|");
         page.push_str(&format!("| `{path}` | {type_name} | {default} | {description} |\n"));
         // Built-in types are documented by Kubernetes.
-        let is_builtin =
-            ["resources", "affinity", "tolerations", "conditions"].contains(&name.as_str());
+        let is_builtin = ["resources", "affinity", "tolerations", "overlay", "conditions"]
+            .contains(&name.as_str());
         if let Some(inner) = inner.filter(|_| !is_builtin) {
             let separator = if str_at(field, "type") == "array" { "[]." } else { "." };
             write_fields(page, inner, &format!("{path}{separator}"));
@@ -254,10 +312,10 @@ fn type_of(field: &Value) -> (String, Option<&Value>) {
             ("map of strings".to_owned(), None)
         }
         "object" => ("object".to_owned(), Some(field)),
-        "string" if str_at(field, "pattern").contains("(ms|s|m|h)") => {
+        "string" if str_at(field, "pattern").contains("(ms|s|m|h))*") => {
             ("duration".to_owned(), None)
         }
-        "string" if str_at(field, "pattern").contains("Ki|Mi") => ("quantity".to_owned(), None),
+        "string" if field["pattern"] == formats::QUANTITY => ("quantity".to_owned(), None),
         "string" if str_at(field, "format") == "date-time" => ("time".to_owned(), None),
         other => (other.to_owned(), None),
     }

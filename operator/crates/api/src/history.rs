@@ -5,8 +5,8 @@ use kube_derive::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::BackupStore;
 use crate::scalars::{DurationText, QuantityText};
+use crate::shared::LocalReference;
 
 /// A revision, or a time in RFC 3339.
 pub(crate) const RESTORE_POINT_PATTERN: &str =
@@ -15,14 +15,14 @@ pub(crate) const RESTORE_POINT_PATTERN: &str =
 /// The history archive, for point-in-time recovery.
 #[derive(KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
 #[x_kube(crates(kube_core = "::kube_core"))]
-#[x_kube(validation = Rule::new("duration(self.retention) >= duration('1h')").message("retention must be at least 1h").field_path(".retention"))]
+#[x_kube(validation = Rule::new("self.retention.matches('^[1-9][0-9]*d') || duration(self.retention) >= duration('1h')").message("retention must be at least 1h").field_path(".retention"))]
 #[x_kube(validation = Rule::new("duration(self.interval) >= duration('1s') && duration(self.interval) <= duration('1m')").message("interval must be between 1s and 1m").field_path(".interval"))]
 #[serde(rename_all = "camelCase")]
 pub struct HistorySpec {
-    /// Where the archive is stored: under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
+    /// The MetaStoreBackupStore. The archive is under `<prefix>/<namespace>/<cluster>/history`, always compressed. With `pvc`,
     /// several Pods mount the PVC at once, so it must be ReadWriteMany or bound to a local PV. Changing this field
     /// starts a new archive.
-    pub store: BackupStore,
+    pub store_ref: LocalReference,
     /// How long changes are retained. At least `1h`.
     #[serde(default = "default_retention")]
     pub retention: DurationText,
@@ -44,7 +44,7 @@ pub struct HistorySpec {
 }
 
 fn default_retention() -> DurationText {
-    "720h".into()
+    "30d".into()
 }
 
 fn default_interval() -> DurationText {

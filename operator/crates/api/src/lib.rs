@@ -4,6 +4,7 @@
 //! (`make fix`) generates the files in `crds/`, and a test fails when they are stale.
 //!
 //! * [`MetaStoreCluster`]: the desired state of a cluster.
+//! * [`MetaStoreBackupStore`]: where backups and history archives are kept.
 //! * [`MetaStoreBackup`]: one backup, an immutable record.
 //! * [`MetaStoreBackupSchedule`]: periodic backups and their retention.
 //! * [`MetaStoreTask`]: a one-off operation.
@@ -24,11 +25,15 @@ mod cluster;
 mod cluster_status;
 pub mod conditions;
 mod definitions;
+pub mod extra_config;
+mod formats;
 mod history;
 pub mod names;
+mod pods;
 mod scalars;
 mod schedule;
 mod shared;
+mod store;
 mod task;
 mod user;
 
@@ -37,9 +42,11 @@ pub use cluster::*;
 pub use cluster_status::*;
 pub use definitions::*;
 pub use history::*;
+pub use pods::*;
 pub use scalars::*;
 pub use schedule::*;
 pub use shared::*;
+pub use store::*;
 pub use task::*;
 pub use user::*;
 

@@ -28,10 +28,14 @@ pub const RESTARTED_ANNOTATION: &str = "metastore.io/restarted-at";
 pub const PEER_TLS_ANNOTATION: &str = "metastore.io/requires-peer-tls";
 /// Annotation on a PVC: the spec named no storage class, so the PVC uses the default class.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "metastore.io/default-storage-class";
+/// Annotation on a PVC: the labels and annotations that it got from `spec.storage`, as JSON.
+pub const CUSTOM_METADATA_ANNOTATION: &str = "metastore.io/custom-metadata";
+/// Annotation on a scheduled backup: when its schedule will have missed two backups, if none follows.
+pub const ABANDONED_AT_ANNOTATION: &str = "metastore.io/abandoned-at";
 /// Annotation on a schedule: a new value starts one backup now.
 pub const RUN_NOW_ANNOTATION: &str = "metastore.io/run-now";
 /// Annotation on a backup: `"true"` deletes the stored snapshot, and then the backup object. This is the only way in
-/// which the operator deletes a snapshot.
+/// which the operator deletes a snapshot that has a backup object.
 pub const EXPIRED_ANNOTATION: &str = "metastore.io/expired";
 /// Annotation on a task: the UID that the task had when it started. Restoring a namespace preserves annotations, but
 /// neither the status nor the UID, so a different UID reveals a restored copy of a task that has already started.
@@ -82,11 +86,6 @@ pub fn history_test_restore(cluster: &str) -> String {
 /// The headless Service through which members find each other.
 pub fn peer_service(cluster: &str) -> String {
     format!("{cluster}-peer")
-}
-
-/// The Service for reads. It selects all ready members, including learners.
-pub fn read_service(cluster: &str) -> String {
-    format!("{cluster}-read")
 }
 
 /// The ConfigMap with the operator's durable state for a cluster, such as the cluster ID.

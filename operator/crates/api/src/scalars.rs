@@ -3,10 +3,13 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use kube_quantity::{ParseQuantityError, ParsedQuantity};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
-/// A duration in Go notation: `100ms`, `30s`, `5m`, `1h30m`.
+use crate::formats;
+
+/// A duration in Go notation, optionally after a number of days: `100ms`, `1h30m`, `30d`.
 #[derive(Clone, Debug, Default, Deserialize, Eq, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct DurationText(pub String);
@@ -15,25 +18,20 @@ impl DurationText {
     /// Returns the duration, or `None` if it is invalid. The API server rejects invalid durations, so they can only
     /// come from an object that predates that validation.
     pub fn parse(&self) -> Option<Duration> {
-        let mut rest = self.0.as_str();
-        let mut total = Duration::ZERO;
-        while !rest.is_empty() {
-            let number_len = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-            let number: f64 = rest[..number_len].parse().ok()?;
-            rest = &rest[number_len..];
-            let unit_len = rest.find(|c: char| c.is_ascii_digit()).unwrap_or(rest.len());
-            let unit_seconds = match &rest[..unit_len] {
-                "ms" => 0.001,
-                "s" => 1.0,
-                "m" => 60.0,
-                "h" => 3600.0,
-                _ => return None,
-            };
-            total = total.checked_add(Duration::try_from_secs_f64(number * unit_seconds).ok()?)?;
-            rest = &rest[unit_len..];
-        }
+        let duration: kube_core::Duration = self.go_notation().parse().ok()?;
+
         // Go's maximum, about 292 years. It can be added to any current time without overflow.
-        Some(total.min(Duration::from_nanos(i64::MAX.unsigned_abs())))
+        let max = Duration::from_nanos(i64::MAX.unsigned_abs());
+        (!duration.is_negative()).then(|| Duration::from(duration).min(max))
+    }
+
+    /// Returns the text with hours instead of days, which Go does not know.
+    pub fn go_notation(&self) -> String {
+        let days = self.0.split_once('d');
+        match days.and_then(|(days, rest)| Some((days.parse::<u32>().ok()?, rest))) {
+            Some((days, rest)) => format!("{}h{rest}", u64::from(days) * 24),
+            None => self.0.clone(),
+        }
     }
 
     /// Returns the duration, or `default` if it is invalid.
@@ -59,7 +57,8 @@ impl JsonSchema for DurationText {
         json_schema!({
             "type": "string",
             "maxLength": 32,
-            "pattern": r"^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$",
+            "minLength": 1,
+            "pattern": r"^([0-9]{1,4}d)?([0-9]{1,6}(\.[0-9]+)?(ms|s|m|h))*$",
         })
     }
 }
@@ -85,28 +84,24 @@ impl QuantityText {
     }
 }
 
-/// Parses a Kubernetes quantity, rounding up to whole units.
+/// Parses a Kubernetes quantity, rounding up to whole units. `None` if it is invalid or negative.
 pub fn quantity_units(text: &str) -> Option<u64> {
-    let number_len = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let number: f64 = text[..number_len].parse().ok()?;
-    let factor = match &text[number_len..] {
-        "" => 1.0,
-        "m" => 0.001,
-        "k" => 1e3,
-        "M" => 1e6,
-        "G" => 1e9,
-        "T" => 1e12,
-        "P" => 1e15,
-        "Ki" => 1024.0,
-        "Mi" => 1024f64.powi(2),
-        "Gi" => 1024f64.powi(3),
-        "Ti" => 1024f64.powi(4),
-        "Pi" => 1024f64.powi(5),
-        _ => return None,
+    // The library takes the E of `1Ei` and `1E` for the start of an exponent.
+    let (text, factor) = match (text.strip_suffix("Ei"), text.strip_suffix('E')) {
+        (Some(number), _) => (number, 1024f64.powi(6)),
+        (_, Some(number)) => (number, 1e18),
+        _ => (text, 1.0),
     };
+
+    let number = match ParsedQuantity::try_from(text) {
+        // The number is too large for the library.
+        Err(ParseQuantityError::DecimalParsingFailed) if !text.starts_with('-') => f64::MAX,
+        parsed => parsed.ok()?.to_bytes_f64()?,
+    };
+
     let units = (number * factor).ceil();
-    // A float cannot represent all integers above 2^53. No volume is that large.
-    (0.0..9e15).contains(&units).then_some(units as u64)
+    // Kubernetes caps quantities in the same way.
+    (units >= 0.0).then_some((units as u64).min(i64::MAX.unsigned_abs()))
 }
 
 impl From<&str> for QuantityText {
@@ -126,7 +121,7 @@ impl JsonSchema for QuantityText {
         json_schema!({
             "type": "string",
             "maxLength": 32,
-            "pattern": r"^[0-9]+(\.[0-9]+)?(m|k|M|G|T|P|Ki|Mi|Gi|Ti|Pi)?$",
+            "pattern": formats::QUANTITY,
         })
     }
 }
@@ -142,9 +137,11 @@ mod tests {
         assert_eq!(parse("1h30m"), Some(Duration::from_secs(5400)));
         assert_eq!(parse("1.5s"), Some(Duration::from_millis(1500)));
         assert_eq!(parse("99999999h"), parse("9999999h"));
+        assert_eq!(parse("30d"), parse("720h"));
+        assert_eq!(parse("1d12h"), parse("36h"));
+        assert_eq!(parse("-1s"), None);
         assert_eq!(parse("5"), None);
         assert_eq!(parse("5 m"), None);
-        assert_eq!(parse("99999999999999999999999h"), None);
     }
 
     #[test]
@@ -152,6 +149,10 @@ mod tests {
         assert_eq!(quantity_units("20Gi"), Some(20 << 30));
         assert_eq!(quantity_units("1.5k"), Some(1500));
         assert_eq!(quantity_units("500m"), Some(1));
+        assert_eq!(quantity_units("2e9"), Some(2_000_000_000));
+        assert_eq!(quantity_units("1Ei"), Some(1 << 60));
+        assert_eq!(quantity_units("1e99"), Some(i64::MAX.unsigned_abs()));
+        assert_eq!(quantity_units("-1e99"), None);
         assert_eq!(quantity_units("7"), Some(7));
         assert_eq!(quantity_units("7 Gi"), None);
         assert_eq!(quantity_units(""), None);

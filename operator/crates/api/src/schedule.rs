@@ -5,9 +5,9 @@ use kube_derive::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::backup::{BackupStore, default_verify};
-use crate::cluster::default_time_zone;
-use crate::shared::LocalReference;
+use crate::backup::default_verify;
+use crate::formats;
+use crate::shared::{LocalReference, default_time_zone};
 
 /// Periodic backups and their retention.
 #[derive(CustomResource, KubeSchema, Clone, Debug, Deserialize, PartialEq, Serialize)]
@@ -36,12 +36,13 @@ use crate::shared::LocalReference;
 pub struct ScheduleSpec {
     /// The cluster, in the same namespace. Immutable.
     pub cluster_ref: LocalReference,
-    /// The schedule, as a five-field cron expression. Mutable.
-    #[schemars(length(min = 1, max = 100))]
+    /// The schedule, as a five-field cron expression or a name such as `@daily`. A failed backup is
+    /// retried after a minute, with a backoff of up to six hours. Mutable.
+    #[schemars(schema_with = "formats::cron")]
     pub schedule: String,
     /// Time zone of the schedule, such as `Europe/Berlin`. Mutable.
     #[serde(default = "default_time_zone")]
-    #[schemars(length(max = 64))]
+    #[schemars(schema_with = "formats::time_zone")]
     pub time_zone: String,
     /// Suspends new backups. Mutable.
     #[serde(default)]
@@ -52,9 +53,10 @@ pub struct ScheduleSpec {
     /// Whether a backup may start while the previous one is still running.
     #[serde(default)]
     pub concurrency_policy: ConcurrencyPolicy,
-    /// Where backups are stored. Mutable: a change applies to new backups.
-    pub store: BackupStore,
-    /// Whether backups are test-restored and compared with the live data.
+    /// The MetaStoreBackupStore, in the same namespace. Mutable: a change applies to new backups.
+    pub store_ref: LocalReference,
+    /// Whether backups are test-restored and compared with the live data. If not, the cluster's
+    /// BackupHealthy condition is never True.
     #[serde(default = "default_verify")]
     pub verify: bool,
     /// Retention policy.
@@ -118,11 +120,34 @@ pub struct ScheduleStatus {
     /// Last handled value of the annotation `metastore.io/run-now`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_run_now: Option<String>,
-    /// Name of the last completed backup.
+    /// Name of the last backup that succeeded, including its verification.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_successful: Option<String>,
+    /// Retention of the backups that were taken before the cluster was restored. Absent if it never
+    /// was, and until this schedule has a successful backup of the restored cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_backups: Option<EarlierBackupsStatus>,
     /// The conditions Ready, Reconciling and Stalled.
     #[serde(default)]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
+}
+
+/// Retention of the backups that were taken before the cluster was restored.
+#[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct EarlierBackupsStatus {
+    /// ID of the restored cluster.
+    #[serde(rename = "clusterID")]
+    pub cluster_id: String,
+    /// The backup after which the backup store was last checked.
+    pub checked_after: String,
+    /// IDs of the earlier clusters whose backups are covered by the retention policy.
+    #[serde(rename = "coveredIDs")]
+    pub covered_ids: Vec<String>,
+    /// Number of earlier backups that remain in the backup store. Absent if the check failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub remaining: Option<u32>,
+    /// What was deleted, or why nothing was.
+    pub message: String,
 }

@@ -3,11 +3,13 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::formats;
+
 /// An object in the same namespace.
 #[derive(JsonSchema, Clone, Debug, Default, Deserialize, PartialEq, Serialize)]
 pub struct LocalReference {
     /// Name of the object.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 253))]
     pub name: String,
 }
 
@@ -19,4 +21,8 @@ pub enum RetainPolicy {
     Retain,
     /// Delete the data.
     Delete,
+}
+
+pub(crate) fn default_time_zone() -> String {
+    "UTC".into()
 }

@@ -6,7 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::backup::JobPhase;
-use crate::cluster::RestoreSource;
+use crate::cluster::RestoreSourceSpec;
+use crate::formats;
 use crate::history::{UndoStatus, UndoTask};
 use crate::scalars::DurationText;
 use crate::shared::LocalReference;
@@ -131,7 +132,7 @@ pub struct ReplaceMemberTask {
 #[serde(rename_all = "camelCase")]
 pub struct ServiceTask {
     /// Name of the Service, in the same namespace. It must not be headless or created by the operator.
-    #[schemars(length(min = 1, max = 253))]
+    #[schemars(regex(pattern = formats::NAME), length(max = 63))]
     pub service: String,
 }
 
@@ -180,8 +181,9 @@ pub struct RestoreInPlaceTask {
     pub backup_ref: Option<LocalReference>,
     /// An artifact or a history archive in a backup store. No MetaStoreBackup is needed.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub source: Option<RestoreSource>,
-    /// Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum.
+    pub source: Option<RestoreSourceSpec>,
+    /// Backs up the current data to the same backup store first. This is skipped if the cluster has no quorum
+    /// or is hibernated.
     #[serde(default = "default_safety_backup")]
     pub safety_backup: bool,
 }

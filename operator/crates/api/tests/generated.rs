@@ -13,7 +13,14 @@ fn generated_files_are_up_to_date() {
     for (name, expected) in generated_files() {
         let actual = std::fs::read_to_string(root.join(&name)).unwrap_or_default();
         assert!(actual == expected, "{name} is stale: run `make fix`");
-        assert!(expected.len() < MAX_SIZE_BYTES, "{name} has {} bytes", expected.len());
+    }
+}
+
+#[test]
+fn definitions_are_small_enough_for_kubectl_apply() {
+    for definition in definitions() {
+        let bytes = serde_json::to_string(&definition).unwrap().len();
+        assert!(bytes < MAX_SIZE_BYTES, "{} has {bytes} bytes", definition.spec.names.kind);
     }
 }
 
@@ -26,7 +33,10 @@ fn every_field_is_documented() {
             if field["description"].as_str().unwrap_or_default().is_empty() {
                 problems.push(path.clone());
             }
-            check(field, &path, problems);
+            // Kubernetes documents the fields of a Pod template.
+            if name != "overlay" {
+                check(field, &path, problems);
+            }
         }
     }
     let mut problems = Vec::new();

@@ -3,10 +3,11 @@
 
 #![allow(clippy::unwrap_used, reason = "in a test an unwrap is an assertion")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
-use kube_cel::{ErrorKind, Validator};
-use metastore_operator_api::{ClusterSpec, definitions, root_schema};
+use kube_cel::{CompiledSchema, ErrorKind, Validator, compile_schema};
+use metastore_operator_api::{ClusterSpec, LocalReference, definitions, extra_config, root_schema};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -45,35 +46,186 @@ const NAME: &str = "name of the object";
 const CLUSTER: &str = "MetaStoreCluster";
 const BACKUP: &str = "MetaStoreBackup";
 const SCHEDULE: &str = "MetaStoreBackupSchedule";
+const STORE: &str = "MetaStoreBackupStore";
 const TASK: &str = "MetaStoreTask";
 const USER: &str = "MetaStoreUser";
+/// kube-cel has no tz database, so only the e2e suite checks that this rule rejects an unknown name.
+const TIME_ZONE: &str = "timeZone must be in the tz database";
+
+/// A rule about one field of a cluster's spec. `path` has dots between its parts.
+fn field_case(message_prefix: &'static str, path: &str, accepted: Value, rejected: Value) -> Case {
+    let nest = |value| path.rsplit('.').fold(value, |inner: Value, name| json!({name: inner}));
+    rule_case(CLUSTER, message_prefix, nest(accepted), nest(rejected))
+}
 
 fn cases() -> Vec<Case> {
+    [structure_cases(), setting_cases(), store_cases()].into_iter().flatten().collect()
+}
+
+/// Rules against settings that would be ignored, or that Kubernetes or the server would reject later.
+fn setting_cases() -> Vec<Case> {
+    let extra = |key: &str| json!({"config": {"extraConfig": {key: "1"}}});
+    let use_field = extra_config::KEYS_WITH_FIELDS.map(|(key, field)| {
+        let message = format!("set {field} instead of {key}").leak();
+        rule_case(CLUSTER, message, extra("max-txn-ops"), extra(key))
+    });
+    let window = |duration: &str, zone: &str| json!({"schedule": "0 3 * * *", "duration": duration, "timeZone": zone});
+    let schedule = |zone: &str| json!({"clusterRef": {"name": "a"}, "storeRef": {"name": "a"}, "schedule": "@daily", "timeZone": zone});
+    let user = |length: usize| json!({"clusterRef": {"name": "a"}, NAME: "a".repeat(length)});
+    let secrets = json!({"secrets": {"server": "s", "peer": "p", "client": "c"}});
+    let ca = json!({"operatorCA": {}});
+
+    let mut cases = vec![
+        rule_case(
+            CLUSTER,
+            "the name must start with a letter",
+            json!({NAME: "a-1"}),
+            json!({NAME: "a.b"}),
+        ),
+        rule_case(USER, "the name must not be longer than 248", user(248), user(249)),
+        rule_case(SCHEDULE, TIME_ZONE, schedule("UTC"), schedule("Local")),
+        field_case(TIME_ZONE, "maintenance.window", window("1h", "UTC"), window("1h", "Local")),
+        field_case(
+            "duration must not be zero",
+            "maintenance.window",
+            window("1d", "UTC"),
+            window("0h", "UTC"),
+        ),
+        rule_case(
+            CLUSTER,
+            "extraConfig has a key that is unknown",
+            extra("max-txn-ops"),
+            extra("max-txn-opps"),
+        ),
+        rule_case(
+            CLUSTER,
+            "storage.autoGrow cannot raise",
+            json!({"storage": {"autoGrow": {"maxSize": "1Ti"}}}),
+            json!({"storage": {"autoGrow": {"maxSize": "1Ti"}}, "config": {"quota": "1Gi"}}),
+        ),
+        field_case("size must be between", "storage.size", json!("1Pi"), json!("10")),
+        field_case("quota must be at least", "config.quota", json!("64Ki"), json!("100m")),
+        field_case(
+            "heartbeatInterval must be at least",
+            "config.electionTimeout",
+            json!("50s"),
+            json!("51s"),
+        ),
+        field_case(
+            "members ignore ETCD_",
+            "config.extraEnvironment",
+            json!({"HTTPS_PROXY": "a"}),
+            json!({"ETCD_LOG_LEVEL": "debug"}),
+        ),
+        field_case(
+            "the operator sets the labels",
+            "pods.labels",
+            json!({"app.kubernetes.io/version": "1"}),
+            json!({"app.kubernetes.io/name": "a"}),
+        ),
+        field_case(
+            "the operator sets the annotations",
+            "pods.annotations",
+            json!({"metastore.io/restarted-at": "1"}),
+            json!({"metastore.io/phase": "a"}),
+        ),
+        field_case(
+            "keys must be valid in a label",
+            "storage.labels",
+            json!({"example.com/team": "a"}),
+            json!({"my team": "a"}),
+        ),
+        field_case(
+            "labels and annotations apply only",
+            "pods.serviceAccount",
+            json!({"labels": {"a": "b"}}),
+            json!({"labels": {"a": "b"}, "name": "own"}),
+        ),
+        field_case(
+            "clientPodLabels, clientNamespaces and",
+            "networkPolicy",
+            json!({"clientNamespaces": ["a"]}),
+            json!({"clientNamespaces": ["a"], "enabled": false}),
+        ),
+        field_case(
+            "nodePort and externalTrafficPolicy",
+            "service",
+            json!({"nodePort": 30000, "type": "NodePort"}),
+            json!({"nodePort": 30000}),
+        ),
+        field_case(
+            "loadBalancerClass and",
+            "service",
+            json!({"loadBalancerClass": "a", "type": "LoadBalancer"}),
+            json!({"loadBalancerClass": "a", "type": "NodePort"}),
+        ),
+        field_case("duration must be at least 10s", "tls.duration", json!("90d"), json!("9s")),
+        field_case("renewBefore must not be zero", "tls.renewBefore", json!("30d"), json!("0s")),
+        field_case(
+            "client.altNames has no effect",
+            "tls",
+            json!({"client": {"altNames": ["a"]}, "issuer": ca}),
+            json!({"client": {"altNames": ["a"]}, "issuer": secrets}),
+        ),
+        field_case(
+            "clientAuth needs TLS",
+            "tls",
+            json!({"client": {"clientAuth": true, "mode": "Required"}, "issuer": ca}),
+            json!({"client": {"clientAuth": true}, "issuer": ca}),
+        ),
+    ];
+    cases.extend(use_field);
+    cases
+}
+
+fn store_cases() -> Vec<Case> {
+    let bucket = json!({"s3": {"bucket": "a"}});
+    let moved = json!({"s3": {"bucket": "a", "endpoint": "https://s3", "region": "r", "caSecretRef": {"name": "ca"}}});
+    let two_stores = json!({"pvc": {"claimName": "a"}, "s3": {"bucket": "a"}});
+    let with_prefix = json!({"s3": {"bucket": "a", "prefix": "p"}});
+    let encrypted = json!({"s3": {"bucket": "a"}, "encryptionKeyRef": {"name": "k"}});
+    vec![
+        rule_case(STORE, "exactly one of s3, gcs, azure and pvc", bucket.clone(), two_stores),
+        transition_case(
+            STORE,
+            "the location is immutable",
+            bucket.clone(),
+            moved.clone(),
+            with_prefix,
+        ),
+        transition_case(
+            STORE,
+            "compression and encryptionKeyRef are immutable",
+            bucket,
+            moved,
+            encrypted,
+        ),
+    ]
+}
+
+fn structure_cases() -> Vec<Case> {
     let operator_ca = json!({"operatorCA": {}});
-    let pvc_store = json!({"pvc": {"claimName": "backups"}});
-    let bucket = json!({"s3": {"bucket": "backups"}});
-    let two_stores = json!({"pvc": {"claimName": "backups"}, "s3": {"bucket": "backups"}});
     let a = json!({"name": "a"});
     let b = json!({"name": "b"});
     let restore = json!({"backupRef": {"name": "b"}});
-    let source = json!({"store": pvc_store, "artifact": "x"});
-    let nightly = |cluster: &Value, store: &Value| json!({"clusterRef": cluster, "schedule": "0 3 * * *", "store": store});
+    let source = json!({"storeRef": a, "artifact": "x"});
+    let nightly = |cluster: &Value, store: &Value| json!({"clusterRef": cluster, "schedule": "0 3 * * *", "storeRef": store});
     let with_name_length = |mut spec: Value, length: usize| {
         spec[NAME] = json!("a".repeat(length));
         spec
     };
     let user_with = |permission: &Value| json!({"clusterRef": a, "permissions": [permission]});
-    let history = |field: &str, value: &str| json!({"history": {"store": bucket, field: value}});
+    let history = |field: &str, value: &str| json!({"history": {"storeRef": b, field: value}});
     let bootstrap_from = |source: Value| json!({"bootstrap": {"restore": {"source": source}}});
     let restore_from = |source: Value| json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}});
-    let point_in_time = || json!({"store": pvc_store, "history": "n/c", "at": "7"});
-    let store_only = || json!({"store": pvc_store});
-    let artifact_at = || json!({"store": pvc_store, "artifact": "x", "at": "7"});
+    let point_in_time = || json!({"storeRef": a, "history": "n/c", "at": "7"});
+    let store_only = || json!({"storeRef": a});
+    let artifact_at = || json!({"storeRef": a, "artifact": "x", "at": "7"});
     vec![
         rule_case(
             CLUSTER,
             "retention must be at least",
-            history("retention", "1h"),
+            history("retention", "30d"),
             history("retention", "59m"),
         ),
         rule_case(
@@ -115,14 +267,14 @@ fn cases() -> Vec<Case> {
         rule_case(
             BACKUP,
             "the name must not be longer than 56",
-            with_name_length(json!({"clusterRef": a, "store": pvc_store}), 56),
-            with_name_length(json!({"clusterRef": a, "store": pvc_store}), 57),
+            with_name_length(json!({"clusterRef": a, "storeRef": a}), 56),
+            with_name_length(json!({"clusterRef": a, "storeRef": a}), 57),
         ),
         rule_case(
             SCHEDULE,
             "the name must not be longer than 41",
-            with_name_length(nightly(&a, &pvc_store), 41),
-            with_name_length(nightly(&a, &pvc_store), 42),
+            with_name_length(nightly(&a, &a), 41),
+            with_name_length(nightly(&a, &a), 42),
         ),
         rule_case(
             CLUSTER,
@@ -133,7 +285,7 @@ fn cases() -> Vec<Case> {
         transition_case(
             CLUSTER,
             "bootstrap is immutable",
-            json!({"bootstrap": {"restore": {"latestOrEmpty": {"store": pvc_store}}}}),
+            json!({"bootstrap": {"restore": {"latestOrEmpty": {"storeRef": a}}}}),
             json!({"bootstrap": {"new": {}}, "replicas": 5}),
             json!({"bootstrap": {"restore": restore}}),
         ),
@@ -201,12 +353,6 @@ fn cases() -> Vec<Case> {
         ),
         rule_case(
             CLUSTER,
-            "extraConfig must not contain keys",
-            json!({"config": {"extraConfig": {"max-txn-ops": "256"}}}),
-            json!({"config": {"extraConfig": {"initial-cluster": "a=http://a:2380"}}}),
-        ),
-        rule_case(
-            CLUSTER,
             "electionTimeout must be at least five heartbeats",
             json!({"config": {"heartbeatInterval": "200ms", "electionTimeout": "1s"}}),
             json!({"config": {"heartbeatInterval": "201ms", "electionTimeout": "1s"}}),
@@ -246,34 +392,16 @@ fn cases() -> Vec<Case> {
         transition_case(
             BACKUP,
             "a backup is an immutable record",
-            json!({"clusterRef": a, "store": pvc_store}),
-            json!({"clusterRef": a, "store": pvc_store}),
-            json!({"clusterRef": a, "store": bucket}),
-        ),
-        rule_case(
-            BACKUP,
-            "exactly one of s3, gcs, azure and pvc",
-            json!({"clusterRef": a, "store": bucket}),
-            json!({"clusterRef": a, "store": {}}),
+            json!({"clusterRef": a, "storeRef": a}),
+            json!({"clusterRef": a, "storeRef": a}),
+            json!({"clusterRef": a, "storeRef": b}),
         ),
         transition_case(
             SCHEDULE,
             "clusterRef is immutable",
-            nightly(&a, &pvc_store),
-            nightly(&a, &bucket),
-            nightly(&b, &pvc_store),
-        ),
-        rule_case(
-            SCHEDULE,
-            "exactly one of s3, gcs, azure and pvc",
-            nightly(&a, &pvc_store),
-            nightly(&a, &two_stores),
-        ),
-        rule_case(
-            CLUSTER,
-            "exactly one of s3, gcs, azure and pvc",
-            json!({"bootstrap": {"restore": {"source": source}}}),
-            json!({"bootstrap": {"restore": {"source": {"store": two_stores, "artifact": "x"}}}}),
+            nightly(&a, &a),
+            nightly(&a, &b),
+            nightly(&b, &a),
         ),
         rule_case(
             TASK,
@@ -286,14 +414,6 @@ fn cases() -> Vec<Case> {
             "exactly one of backupRef and source",
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "backupRef": b}}),
             json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1"}}),
-        ),
-        rule_case(
-            TASK,
-            "exactly one of s3, gcs, azure and pvc",
-            json!({"clusterRef": a, "restoreInPlace": {"acceptDataLoss": "1", "source": source}}),
-            json!({"clusterRef": a, "restoreInPlace": {
-                "acceptDataLoss": "1", "source": {"store": two_stores, "artifact": "x"},
-            }}),
         ),
         transition_case(
             TASK,
@@ -324,19 +444,23 @@ fn cases() -> Vec<Case> {
     ]
 }
 
-fn schema(kind: &str) -> Value {
-    root_schema(definitions().iter().find(|crd| crd.spec.names.kind == kind).unwrap())
+fn schema(kind: &str) -> &'static Value {
+    static SCHEMAS: LazyLock<BTreeMap<String, Value>> = LazyLock::new(|| {
+        definitions().iter().map(|crd| (crd.spec.names.kind.clone(), root_schema(crd))).collect()
+    });
+    &SCHEMAS[kind]
 }
 
 /// Returns the messages of the rules that reject a create or update. Panics if a rule cannot be evaluated.
-fn rejections(schema: &Value, spec: &Value, old: Option<&Value>) -> Vec<String> {
+fn rejections(schema: &CompiledSchema, spec: &Value, old: Option<&Value>) -> Vec<String> {
     let object = |spec: &Value| {
         let mut spec = spec.clone();
         let name = spec.as_object_mut().and_then(|spec| spec.remove(NAME));
         json!({"metadata": {"name": name.unwrap_or(json!("a"))}, "spec": spec})
     };
     let old = old.map(object);
-    let Err(errors) = Validator::new().validate(schema, &object(spec), old.as_ref()) else {
+    let Err(errors) = Validator::new().validate_compiled(schema, &object(spec), old.as_ref())
+    else {
         return Vec::new();
     };
     errors
@@ -351,15 +475,16 @@ fn rejections(schema: &Value, spec: &Value, old: Option<&Value>) -> Vec<String> 
 
 #[test]
 fn each_rule_accepts_and_rejects_on_create_and_update() {
+    let mut schemas = BTreeMap::new();
     for case in cases() {
         let Case { kind, message_prefix, .. } = case;
-        let schema = schema(kind);
+        let schema = &*schemas.entry(kind).or_insert_with(|| compile_schema(schema(kind)));
         let is_rejected = |spec: &Value, old: Option<&Value>| {
-            let messages = rejections(&schema, spec, old);
+            let messages = rejections(schema, spec, old);
             messages.iter().any(|message| message.starts_with(message_prefix))
         };
         let assert_accepted = |spec: &Value, old: Option<&Value>| {
-            let messages = rejections(&schema, spec, old);
+            let messages = rejections(schema, spec, old);
             assert!(messages.is_empty(), "{kind}: {message_prefix}: {messages:?}");
         };
         let old = case.old.as_ref().unwrap_or(&case.accepted);
@@ -378,9 +503,9 @@ fn each_rule_accepts_and_rejects_on_create_and_update() {
 /// `kubectl metastore restore --to` copies a recorded spec, which may hold an intermediate TLS mode.
 #[test]
 fn cluster_can_be_restored_during_peer_tls_migration() {
-    let schema = schema(CLUSTER);
-    let modes = &schema["properties"]["spec"]["properties"]["tls"]["properties"]["peer"];
+    let modes = &schema(CLUSTER)["properties"]["spec"]["properties"]["tls"]["properties"]["peer"];
     let modes = modes["properties"]["mode"]["enum"].as_array().unwrap();
+    let schema = compile_schema(schema(CLUSTER));
     for (recorded, expected) in [
         ("Disabled", "Disabled"),
         ("Allowed", "Required"),
@@ -389,7 +514,8 @@ fn cluster_can_be_restored_during_peer_tls_migration() {
     ] {
         let recorded = json!({"tls": {"peer": {"mode": recorded}}, "hibernated": true});
         let recorded: ClusterSpec = serde_json::from_value(recorded).unwrap();
-        let restored = json!(recorded.restored_from("nightly"));
+        let restored =
+            json!(recorded.restored_from(Some(LocalReference { name: "b".into() }), None));
         let mode = &restored["tls"]["peer"]["mode"];
         assert!(mode == expected && modes.contains(mode), "{mode}");
         assert_eq!(rejections(&schema, &restored, None), Vec::<String>::new());
@@ -411,9 +537,9 @@ fn every_rule_has_a_test_case() {
     }
     let cases = cases();
     let mut rules = 0;
-    for kind in [CLUSTER, BACKUP, SCHEDULE, TASK, USER] {
+    for kind in [CLUSTER, STORE, BACKUP, SCHEDULE, TASK, USER] {
         let mut messages = BTreeSet::new();
-        collect(&schema(kind), &mut messages);
+        collect(schema(kind), &mut messages);
         rules += messages.len();
         for message in messages {
             let is_covered = cases
@@ -428,7 +554,7 @@ fn every_rule_has_a_test_case() {
 /// `bootstrap.mirror` stays after the cutover, so the opt-out must be available later, too.
 #[test]
 fn a_mirror_with_a_certificate_needs_mutual_tls_or_the_opt_out() {
-    let schema = schema(CLUSTER);
+    let schema = compile_schema(schema(CLUSTER));
     let spec = |secret: &str, is_allowed: bool, tls: &Value| {
         let mirror = json!({"endpoints": ["x"], "tlsSecretRef": {"name": secret}, "allowAnonymousClients": is_allowed});
         let mut spec = json!({"bootstrap": {"mirror": mirror}, "tls": tls});
@@ -462,7 +588,10 @@ fn a_mirror_with_a_certificate_needs_mutual_tls_or_the_opt_out() {
 #[test]
 fn storage_size_can_be_rolled_back() {
     let [old, new] = ["20Gi", "10Gi"].map(|size| json!({"storage": {"size": size}}));
-    assert_eq!(rejections(&schema(CLUSTER), &new, Some(&old)), Vec::<String>::new());
+    assert_eq!(
+        rejections(&compile_schema(schema(CLUSTER)), &new, Some(&old)),
+        Vec::<String>::new()
+    );
 }
 
 /// kstatus treats an object without a status as ready.

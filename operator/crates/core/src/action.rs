@@ -251,7 +251,7 @@ impl Action {
             | Self::DeleteData
             | Self::DisableAuth
             | Self::UpdateState(
-                StateUpdate::RestoreStarted(_) | StateUpdate::Rebootstrap(_),
+                StateUpdate::RestoreStarted(_) | StateUpdate::Rebootstrap(_) | StateUpdate::ReplaceSeed(_),
             )
             // Bootstrapping is the most dangerous action of all: it creates an empty cluster.
             | Self::CreateMember { start: StartMode::Bootstrap, .. }
@@ -283,6 +283,8 @@ pub enum StateUpdate {
     /// The member that bootstrapped the cluster is serving: record its cluster id, and mark the effective spec as known
     /// good.
     RecordClusterId(u64),
+    /// The first member has lost its node before it served: this member bootstraps the cluster instead.
+    ReplaceSeed(String),
     /// Set or clear the name of the member that is about to be added.
     SetPendingMember(Option<String>),
     /// Set or clear the name of a healthy member that is about to be replaced.
@@ -308,8 +310,8 @@ pub enum StateUpdate {
         /// UID of the task object.
         uid: String,
     },
-    /// The task with this name has failed after it started.
-    TaskFailed(String),
+    /// The task with this name has succeeded.
+    TaskSucceeded(String),
     /// Replace this member so that no node or zone holds a quorum. `None` ends the rebalancing.
     Rebalance(Option<String>),
     /// Space reclamation has finished.

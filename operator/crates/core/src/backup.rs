@@ -38,6 +38,10 @@ pub struct BackupObservation {
     pub status: BackupStatus,
     /// Whether the backup is marked as expired, and must be deleted.
     pub is_expired: bool,
+    /// The schedule in the object's labels, if any.
+    pub schedule: Option<String>,
+    /// The file name suffix of artifacts in the backup store.
+    pub artifact_suffix: &'static str,
     /// The source of the data, or a condition reason and message if no member can be backed up.
     pub source: Result<BackupSource, (&'static str, String)>,
     /// State of the Job named by [`awaited_job`].
@@ -49,7 +53,7 @@ pub struct BackupObservation {
 pub struct BackupSource {
     /// The member to read from.
     pub member: String,
-    /// That member's server version.
+    /// That member's MetaStore version.
     pub version: Option<String>,
     /// Cluster id in hexadecimal.
     pub cluster_id: String,
@@ -85,7 +89,11 @@ pub struct BackupDecision {
 }
 
 /// Returns the Job that the next step depends on, if any.
-pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose> {
+pub fn awaited_job(
+    status: &BackupStatus,
+    is_expired: bool,
+    is_scheduled: bool,
+) -> Option<JobPurpose> {
     if is_expired {
         // The cluster id is set once a backup has started. Even a failed backup may have uploaded something.
         return status.cluster_id.is_some().then_some(JobPurpose::Delete);
@@ -93,13 +101,18 @@ pub fn awaited_job(status: &BackupStatus, is_expired: bool) -> Option<JobPurpose
     match status.phase {
         JobPhase::Pending | JobPhase::Running => Some(JobPurpose::Backup),
         JobPhase::Verifying => Some(JobPurpose::Verify),
-        JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => None,
+        JobPhase::Succeeded if status.unconfirmed => Some(JobPurpose::Check),
+        JobPhase::Succeeded | JobPhase::Failed => {
+            let was_pinned = status.schedule.is_some() && !is_scheduled;
+            (was_pinned && status.artifact.is_some()).then_some(JobPurpose::Pin)
+        }
+        JobPhase::Rejected => None,
     }
 }
 
-/// Serializes a backup's outcome for its annotation. Returns `None` while the backup is pending or running.
+/// Serializes a backup's outcome for its annotation. Returns `None` while there is no new outcome.
 pub fn serialize_backup_outcome(status: &BackupStatus) -> Option<String> {
-    if matches!(status.phase, JobPhase::Pending | JobPhase::Running) {
+    if matches!(status.phase, JobPhase::Pending | JobPhase::Running) || status.unconfirmed {
         return None;
     }
     serde_json::to_string(&BackupStatus { pods: None, ..status.clone() }).ok()
@@ -135,7 +148,12 @@ pub fn recreated_backup_status(
         }
     }
     let is_valid_id = |id: &String| u64::from_str_radix(id, 16).is_ok();
-    status.cluster_id.iter().all(is_valid_id).then_some(BackupStatus { pods: None, ..status })
+    let unconfirmed = status.phase == JobPhase::Succeeded;
+    status.cluster_id.iter().all(is_valid_id).then_some(BackupStatus {
+        pods: None,
+        unconfirmed,
+        ..status
+    })
 }
 
 /// Decides the next step for a backup. A pure function.
@@ -144,8 +162,7 @@ pub fn decide_backup(
     observed: &BackupObservation,
     now: Timestamp,
 ) -> BackupDecision {
-    let mut transition = BackupTransition { spec, observed, now, status: observed.status.clone() };
-    transition.status.observed_generation = Some(observed.generation);
+    let mut transition = BackupTransition::new(spec, observed, now);
     let action = if observed.is_expired {
         transition.expire()
     } else {
@@ -153,7 +170,7 @@ pub fn decide_backup(
             JobPhase::Pending => transition.begin(),
             JobPhase::Running => transition.poll_backup(),
             JobPhase::Verifying => transition.poll_verification(),
-            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => BackupAction::Wait(None),
+            JobPhase::Succeeded | JobPhase::Failed | JobPhase::Rejected => transition.follow_up(),
         }
     };
     BackupDecision { action, status: transition.into_status() }
@@ -167,13 +184,15 @@ pub fn status_after_rejected_job(
     rejection: &str,
     now: Timestamp,
 ) -> (BackupStatus, Duration) {
-    let status = observed.status.clone();
-    let mut transition = BackupTransition { spec, observed, now, status };
-    transition.status.observed_generation = Some(observed.generation);
+    let mut transition = BackupTransition::new(spec, observed, now);
     let (kind, is_true) = match purpose {
         JobPurpose::Backup => (conditions::COMPLETE, None),
         JobPurpose::Verify => (conditions::VERIFIED, None),
         JobPurpose::Delete => (conditions::DELETED, Some(false)),
+        JobPurpose::Check | JobPurpose::Pin => {
+            transition.report_follow_up(purpose, Some(rejection));
+            return (transition.into_status(), MAX_REJECTION_BACKOFF);
+        }
     };
     transition.set_condition(kind, is_true, reasons::JOB_PENDING, rejection);
     let delay = transition.age_of_last_condition().unsigned_abs();
@@ -185,16 +204,78 @@ struct BackupTransition<'a> {
     observed: &'a BackupObservation,
     now: Timestamp,
     status: BackupStatus,
+    /// Overrides the readiness that follows from the phase.
+    readiness: Option<Readiness>,
 }
 
-impl BackupTransition<'_> {
+impl<'a> BackupTransition<'a> {
+    fn new(spec: &'a BackupSpec, observed: &'a BackupObservation, now: Timestamp) -> Self {
+        let observed_generation = Some(observed.generation);
+        let status = BackupStatus { observed_generation, ..observed.status.clone() };
+        Self { spec, observed, now, status, readiness: None }
+    }
+
+    /// Runs the Job that a finished backup still needs, if any. A failed Job is repeated after its TTL.
+    fn follow_up(&mut self) -> BackupAction {
+        let Some(purpose) = awaited_job(&self.status, false, self.observed.schedule.is_some())
+        else {
+            return BackupAction::Wait(None);
+        };
+
+        let problem = match &self.observed.job {
+            JobState::Missing => {
+                self.report_follow_up(purpose, None);
+                return self.start_job(purpose);
+            }
+            JobState::Running => None,
+            JobState::Waiting(why)
+            | JobState::Failed(why)
+            | JobState::Succeeded(JobReport::Lost(why)) => Some(why.as_str()),
+            JobState::Succeeded(report) => {
+                self.finish_follow_up(report);
+                return BackupAction::Wait(Some(WAIT_INTERVAL));
+            }
+        };
+        self.report_follow_up(purpose, problem);
+        BackupAction::Wait(Some(JOB_POLL_INTERVAL))
+    }
+
+    fn report_follow_up(&mut self, purpose: JobPurpose, problem: Option<&str>) {
+        let (reason, step) = match purpose {
+            JobPurpose::Check => {
+                (reasons::RECREATED, "looking for the artifact in the backup store")
+            }
+            _ => (reasons::UPDATING, "removing the schedule from the manifest"),
+        };
+        let message = problem.map_or(step.to_owned(), |problem| format!("{step}: {problem}"));
+        self.readiness = Some(Readiness::unknown(reason, message));
+    }
+
+    fn finish_follow_up(&mut self, report: &JobReport) {
+        match report {
+            JobReport::Check(true) => self.status.unconfirmed = false,
+            // Not Failed, or retention would delete the artifact once a misconfigured store is fixed.
+            JobReport::Check(false) => {
+                self.status.phase = JobPhase::Rejected;
+                self.status.conditions.retain(|old| old.type_ != conditions::VERIFIED);
+                let message = format!("{} is not in the backup store", self.artifact());
+                self.set_condition(
+                    conditions::COMPLETE,
+                    false,
+                    reasons::ARTIFACT_UNAVAILABLE,
+                    message,
+                );
+            }
+            _ => self.status.schedule = None,
+        }
+    }
     fn into_status(mut self) -> BackupStatus {
         let conditions = &mut self.status.conditions;
         let find = |kind: &str| conditions.iter().find(|condition| condition.type_ == kind);
         let latest = find(conditions::VERIFIED).or_else(|| find(conditions::COMPLETE));
         let message = latest.map(|condition| condition.message.clone()).unwrap_or_default();
         let previous = &self.observed.status.conditions;
-        let readiness = Readiness::from_phase(self.status.phase, message);
+        let readiness = self.readiness.unwrap_or(Readiness::from_phase(self.status.phase, message));
         readiness.write(conditions, self.observed.generation, previous, self.now);
         self.status
     }
@@ -233,6 +314,7 @@ impl BackupTransition<'_> {
         self.status.server_version = source.version;
         self.status.pods = Some(source.pods);
         self.status.started_at = Some(Time(self.now));
+        self.status.schedule.clone_from(&self.observed.schedule);
         let message = format!("reading from {}", source.member);
         self.set_condition(conditions::COMPLETE, false, reasons::UNKNOWN, message);
         // An operator that just crashed may already have created the Job, for another member. Jobs are immutable, so
@@ -283,6 +365,7 @@ impl BackupTransition<'_> {
             JobState::Missing => self.status.phase = JobPhase::Pending,
             JobState::Failed(message) => {
                 self.status.phase = JobPhase::Failed;
+                self.status.finished_at = Some(Time(self.now));
                 let message = self.failure_message(conditions::COMPLETE, message);
                 self.set_condition(conditions::COMPLETE, false, reasons::BACKUP_FAILED, message);
             }
@@ -323,7 +406,7 @@ impl BackupTransition<'_> {
                 self.spec.cluster_ref.name,
                 self.status.cluster_id.as_deref().unwrap_or_default(),
                 self.observed.name,
-                self.spec.store.artifact_suffix()
+                self.observed.artifact_suffix
             )
         })
     }

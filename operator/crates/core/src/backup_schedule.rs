@@ -2,12 +2,15 @@
 
 use std::time::Duration;
 
-use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions::reasons;
-use metastore_operator_api::{ConcurrencyPolicy, JobPhase, ScheduleSpec, ScheduleStatus};
+use metastore_operator_api::{
+    ConcurrencyPolicy, EarlierBackupsStatus, JobPhase, ScheduleSpec, ScheduleStatus,
+};
 
+use crate::job::{JobReport, JobState};
 use crate::readiness::Readiness;
 use crate::retention::{RetentionCandidate, expired_backups};
 use crate::schedule::Schedule;
@@ -16,6 +19,12 @@ use crate::schedule::Schedule;
 const RESYNC_INTERVAL: Duration = Duration::from_secs(300);
 /// Added to the requeue delay, so that the backup is definitely due by the next pass.
 const DUE_MARGIN: Duration = Duration::from_millis(500);
+
+/// Requeue interval while a Job is running, or the cluster or the backup store is missing.
+const POLL_INTERVAL: Duration = Duration::from_secs(15);
+/// Delay before the first retry of a failed backup. It doubles with each further failure.
+const MIN_RETRY_DELAY: SignedDuration = SignedDuration::from_mins(1);
+const MAX_RETRY_DELAY: SignedDuration = SignedDuration::from_hours(6);
 
 /// The observed state of a schedule.
 #[derive(Clone, Debug, Default)]
@@ -32,8 +41,36 @@ pub struct ScheduleObservation {
     pub status: ScheduleStatus,
     /// The backups that the schedule has created.
     pub backups: Vec<ScheduledBackup>,
-    /// Names of backups that are being restored, and so must not expire.
+    /// Names of backups that must not expire now, for example because they are being restored.
     pub in_use: Vec<String>,
+    /// A condition reason and message if the cluster or the backup store does not exist.
+    pub missing: Option<(&'static str, String)>,
+    /// ID of the cluster, if it was restored from a backup.
+    pub restored_cluster_id: Option<String>,
+    /// State of the Job that follows [`ScheduleObservation::backup_to_prune_after`].
+    pub prune_job: JobState,
+}
+
+impl ScheduleObservation {
+    fn last_successful(&self) -> Option<&RetentionCandidate> {
+        let successful = self.backups.iter().filter(|backup| backup.phase == JobPhase::Succeeded);
+        successful.map(|backup| &backup.record).max_by_key(|record| record.taken_at)
+    }
+
+    fn earlier_backups(&self) -> Option<&EarlierBackupsStatus> {
+        let earlier = self.status.earlier_backups.as_ref();
+        earlier.filter(|earlier| Some(&earlier.cluster_id) == self.restored_cluster_id.as_ref())
+    }
+
+    /// Returns the new backup of a restored cluster, after which earlier backups may have expired.
+    pub fn backup_to_prune_after(&self) -> Option<&str> {
+        let last = self.last_successful().filter(|_| self.missing.is_none())?;
+        let is_done = self.earlier_backups().is_some_and(|earlier| {
+            earlier.checked_after == last.name || earlier.remaining == Some(0)
+        });
+        (Some(&last.cluster_id) == self.restored_cluster_id.as_ref() && !is_done)
+            .then_some(&last.name)
+    }
 }
 
 /// A backup created by a schedule.
@@ -54,6 +91,8 @@ pub struct ScheduleDecision {
     pub new_backup: Option<(String, Option<String>)>,
     /// Names of backups that no retention rule keeps.
     pub expired: Vec<String>,
+    /// Whether to start the Job that applies the retention to earlier backups.
+    pub starts_prune: bool,
     /// The resulting status.
     pub status: ScheduleStatus,
     /// Maximum delay until the next reconcile. `None` waits for the object to change.
@@ -80,38 +119,111 @@ pub fn decide_schedule(
             return ScheduleDecision {
                 new_backup: None,
                 expired: Vec::new(),
+                starts_prune: false,
                 status,
                 requeue_after: None,
             };
         }
     };
-    let new_backup = due_backup(spec, observed, &cron_schedule, &mut status, now);
-    status.next_schedule_time =
-        if spec.suspend { None } else { cron_schedule.next_after(now).map(Time) };
-    let complete = observed.backups.iter().filter(|b| b.record.is_complete);
-    let newest = complete.max_by_key(|backup| backup.record.taken_at);
-    status.last_successful = newest.map(|backup| backup.record.name.clone());
-    if spec.suspend {
-        report(Readiness::ready(reasons::SUSPENDED, "the schedule is suspended"), &mut status);
-    } else {
-        report(Readiness::ready(reasons::AS_EXPECTED, "the schedule is active"), &mut status);
-    }
-    let is_finished =
-        |backup: &&ScheduledBackup| matches!(backup.phase, JobPhase::Succeeded | JobPhase::Failed);
-    let finished = observed.backups.iter().filter(is_finished);
-    let finished: Vec<_> = finished.map(|backup| backup.record.clone()).collect();
-    let time_zone = TimeZone::get(&spec.time_zone).unwrap_or(TimeZone::UTC);
+
+    let retry = pending_retry(spec, observed);
+    let retry_at = retry.map(|(_, at)| at);
+    let new_backup = match observed.missing {
+        Some(_) => None,
+        None => due_backup(spec, observed, &cron_schedule, retry_at, &mut status, now),
+    };
+
+    let next =
+        cron_schedule.next_after(now).into_iter().chain(retry_at.filter(|at| *at > now)).min();
+    status.next_schedule_time = next.filter(|_| !spec.suspend).map(Time);
+    status.last_successful = observed.last_successful().map(|record| record.name.clone());
+    status.earlier_backups = earlier_backups(observed);
+
+    let readiness = match (&observed.missing, retry) {
+        (Some((reason, message)), _) => Readiness::reconciling(reason, message),
+        _ if spec.suspend => Readiness::ready(reasons::SUSPENDED, "the schedule is suspended"),
+        (None, Some((name, _))) => {
+            let message = format!("the backup {name} has failed or is unverified, and is retried");
+            Readiness::reconciling(reasons::BACKUP_FAILED, message)
+        }
+        (None, None) => Readiness::ready(reasons::AS_EXPECTED, "the schedule is active"),
+    };
+    report(readiness, &mut status);
+
+    let is_pruning = observed.backup_to_prune_after().is_some();
+    let interval =
+        if is_pruning || observed.missing.is_some() { POLL_INTERVAL } else { RESYNC_INTERVAL };
     let next = status.next_schedule_time.as_ref();
     let until_next = next.map(|next| next.0.duration_since(now).unsigned_abs() + DUE_MARGIN);
     ScheduleDecision {
         new_backup,
-        expired: expired_backups(&finished, &spec.retention, &time_zone)
-            .into_iter()
-            .filter(|name| !observed.in_use.contains(name))
-            .collect(),
-        requeue_after: Some(until_next.unwrap_or(RESYNC_INTERVAL).min(RESYNC_INTERVAL)),
+        expired: expired(spec, observed),
+        starts_prune: is_pruning && observed.prune_job == JobState::Missing,
+        requeue_after: Some(until_next.unwrap_or(interval).min(interval)),
         status,
     }
+}
+
+fn is_finished(backup: &&ScheduledBackup) -> bool {
+    matches!(backup.phase, JobPhase::Succeeded | JobPhase::Failed)
+}
+
+fn expired(spec: &ScheduleSpec, observed: &ScheduleObservation) -> Vec<String> {
+    let finished = observed.backups.iter().filter(is_finished);
+    let mut finished: Vec<_> = finished.map(|backup| backup.record.clone()).collect();
+
+    // The backups of the clusters that this one has replaced count as its own.
+    if let Some(earlier) = observed.earlier_backups() {
+        for record in finished.iter_mut().filter(|it| earlier.covered_ids.contains(&it.cluster_id))
+        {
+            record.cluster_id.clone_from(&earlier.cluster_id);
+        }
+    }
+
+    let time_zone = TimeZone::get(&spec.time_zone).unwrap_or(TimeZone::UTC);
+    let mut expired = expired_backups(&finished, &spec.retention, &time_zone);
+    expired.retain(|name| !observed.in_use.contains(name));
+    expired
+}
+
+/// Returns the status of earlier backups, with the result of a Job that has just finished.
+fn earlier_backups(observed: &ScheduleObservation) -> Option<EarlierBackupsStatus> {
+    let previous = observed.earlier_backups().cloned();
+    let (covered_ids, remaining, message) = match &observed.prune_job {
+        JobState::Missing | JobState::Running | JobState::Waiting(_) => return previous,
+        JobState::Succeeded(JobReport::Prune(report)) => {
+            (report.covered_ids.clone(), Some(report.remaining), report.message.clone())
+        }
+        JobState::Succeeded(_) => (Vec::new(), None, "the Job's report was lost".to_owned()),
+        JobState::Failed(message) => (Vec::new(), None, message.clone()),
+    };
+
+    Some(EarlierBackupsStatus {
+        cluster_id: observed.restored_cluster_id.clone()?,
+        checked_after: observed.backup_to_prune_after()?.to_owned(),
+        covered_ids,
+        remaining,
+        message,
+    })
+}
+
+/// If the last finished backup is of no use, returns its name and when to try again.
+fn pending_retry<'a>(
+    spec: &ScheduleSpec,
+    observed: &'a ScheduleObservation,
+) -> Option<(&'a str, Timestamp)> {
+    let mut finished: Vec<_> = observed.backups.iter().filter(is_finished).collect();
+    finished.sort_by_key(|backup| std::cmp::Reverse(backup.record.taken_at));
+    let has_failed = |backup: &&&ScheduledBackup| {
+        backup.phase == JobPhase::Failed || (spec.verify && !backup.record.is_verified)
+    };
+    let failures = finished.iter().take_while(has_failed).count();
+
+    let doublings = u32::try_from(failures.checked_sub(1)?).unwrap_or(u32::MAX);
+    let delay =
+        MIN_RETRY_DELAY.saturating_mul(2_i32.saturating_pow(doublings)).min(MAX_RETRY_DELAY);
+    let last = &finished.first()?.record;
+    Some((&last.name, last.taken_at.checked_add(delay).ok()?))
 }
 
 /// Returns the backup that is due or was requested, if any.
@@ -119,6 +231,7 @@ fn due_backup(
     spec: &ScheduleSpec,
     observed: &ScheduleObservation,
     cron_schedule: &Schedule,
+    retry_at: Option<Timestamp>,
     status: &mut ScheduleStatus,
     now: Timestamp,
 ) -> Option<(String, Option<String>)> {
@@ -134,14 +247,18 @@ fn due_backup(
     }
     let last = status.last_schedule_time.as_ref().map(|time| time.0);
     let base = last.or(observed.created_at).unwrap_or(now);
-    let due = cron_schedule.next_after(base).filter(|due| *due <= now);
+    let is_unfinished =
+        |phase| matches!(phase, JobPhase::Pending | JobPhase::Running | JobPhase::Verifying);
+    let is_busy = observed.backups.iter().any(|backup| is_unfinished(backup.phase));
+    let is_due = |due: &Timestamp| *due <= now;
+    let due = cron_schedule
+        .next_after(base)
+        .filter(is_due)
+        .or(retry_at.filter(|at| is_due(at) && !is_busy));
     let is_first = spec.immediate && last.is_none() && observed.backups.is_empty();
     if !is_run_now && (spec.suspend || (!is_first && due.is_none())) {
         return None;
     }
-    let is_unfinished =
-        |phase| matches!(phase, JobPhase::Pending | JobPhase::Running | JobPhase::Verifying);
-    let is_busy = observed.backups.iter().any(|backup| is_unfinished(backup.phase));
     let must_wait = is_busy && spec.concurrency_policy == ConcurrencyPolicy::Forbid;
     // If an unfinished backup blocks the new one, a scheduled run is dropped, whereas a run-now request stays pending.
     if due.is_some() || !must_wait {

@@ -54,6 +54,7 @@ const RULES: &[(Scope, Rule)] = &[
     (Scope::Members, tasks::reconcile_auth),
     (Scope::Space, storage::handle_nospace_alarm),
     (Scope::Space, storage::compact_before_quota),
+    (Scope::Volumes, storage::grow_before_quota),
     // Must run before the rules that wait for the new member.
     (Scope::Members, membership::cancel_relocation),
     (Scope::Members, membership::start_new_member),

@@ -91,7 +91,8 @@ impl Display for StateUpdate {
             }
             Self::Relocate(name) => write!(f, "replace {name} with a member on another node"),
             Self::RelocationAbandoned => f.write_str("give up moving a member to another node"),
-            Self::TaskFailed(name) => write!(f, "record the failure of the task {name}"),
+            Self::TaskSucceeded(name) => write!(f, "record the success of the task {name}"),
+            Self::ReplaceSeed(name) => write!(f, "bootstrap the cluster with {name} instead"),
             Self::TaskStarted { name, .. } => write!(f, "record the start of the task {name}"),
             Self::Rebalance(Some(name)) => write!(f, "move {name} to another node or zone"),
             Self::Rebalance(None) => f.write_str("record that rebalancing has finished"),

@@ -28,6 +28,8 @@ pub struct EffectiveSpec {
     pub smallest_volume_bytes: Option<u64>,
     /// The last known good template. If `None`, the operator renders the template from `spec`.
     pub good_template: Option<String>,
+    /// Reason and message if a setting cannot take effect, while the rest of the spec does.
+    pub unapplied_setting: Option<(&'static str, String)>,
 }
 
 impl EffectiveSpec {
@@ -83,7 +85,8 @@ impl EffectiveSpec {
                 _ => quota,
             };
         }
-        Self { spec, smallest_volume_bytes, good_template: None }
+        let unapplied_setting = shrinking_error(user_spec, spec_context);
+        Self { spec, smallest_volume_bytes, good_template: None, unapplied_setting }
     }
 
     /// Returns the spec to roll back to, with a reason and message. `observed` must be based on this spec. Returns
@@ -138,6 +141,24 @@ impl EffectiveSpec {
         };
         Some((why, rollback_spec))
     }
+}
+
+/// Reports a size below that of the volumes, unless they have grown automatically.
+fn shrinking_error(
+    spec: &ClusterSpec,
+    spec_context: &SpecContext,
+) -> Option<(&'static str, String)> {
+    // A provisioner may round a request up, and an expansion may have failed.
+    let sizes = spec_context.claims.iter().map(|it| it.requested_bytes.min(it.capacity_bytes));
+    let smallest = sizes.min().filter(|_| spec.storage.auto_grow.is_none())?;
+
+    (spec.storage.size.units()? < smallest).then(|| {
+        let size = QuantityText::from_bytes(smallest).0;
+        let message = format!(
+            "volumes cannot shrink: set storage.size to {size}, or restore into a new cluster"
+        );
+        (reasons::VOLUMES_CANNOT_SHRINK, message)
+    })
 }
 
 fn fits_in(quantity: &QuantityText, bytes: u64) -> bool {

@@ -62,31 +62,60 @@ pub fn status_after_failed_observation(
 ) -> ClusterStatus {
     let mut status = previous.clone();
     let old = previous.conditions.as_slice();
-    set_progress_error(&mut status, reasons::OBSERVATION_FAILED, failure.message.clone());
+    let generation = status.observed_generation.unwrap_or(0);
+    let reason = reasons::OBSERVATION_FAILED;
+    let message: String = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
+
+    // What was healthy is no longer known to be.
+    let is_observed = |kind: &str| {
+        ![conditions::ACCEPTED, conditions::PAUSED, conditions::RECONCILING, conditions::STALLED]
+            .contains(&kind)
+    };
+    for healthy in
+        status.conditions.iter_mut().filter(|c| c.status == "True" && is_observed(&c.type_))
+    {
+        let message = "the operator cannot observe the cluster".to_owned();
+        *healthy = condition(&healthy.type_, None, reason, message, generation, old, now);
+    }
+
     if let Some(message) = &failure.forbidden {
         set_forbidden(&mut status, Forbidden::from_response(message), old, now);
-    } else if !old.iter().any(|c| c.type_ == conditions::READY && c.status == "False") {
-        let message: String = failure.message.chars().take(MAX_MESSAGE_CHARS).collect();
-        let generation = status.observed_generation.unwrap_or(0);
-        let readiness = Readiness::unknown(reasons::OBSERVATION_FAILED, message);
-        readiness.write(&mut status.conditions, generation, old, now);
+    } else if old.iter().any(|c| c.type_ == conditions::READY && c.status == "False") {
+        set_progress_error(&mut status, reason, message);
+    } else {
+        Readiness::unknown(reason, message).write(&mut status.conditions, generation, old, now);
     }
     status
 }
 
-/// Reports an error in the Progressing condition, without changing the condition's status or timestamp.
-fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String) {
-    let progressing = |condition: &&mut Condition| condition.type_ == conditions::PROGRESSING;
-    let Some(condition) = status.conditions.iter_mut().find(progressing) else {
-        return;
+/// Returns the conditions of an object that the operator cannot decode. `others` are the conditions
+/// that its kind always has.
+pub fn undecodable_conditions(
+    others: &[&str],
+    error: &str,
+    generation: i64,
+    now: Timestamp,
+) -> Vec<Condition> {
+    let reason = reasons::UNDECODABLE;
+    let error: String = error.chars().take(MAX_MESSAGE_CHARS).collect();
+    let message = format!("the operator cannot decode this object, and skips it: {error}");
+
+    let draft = |kind: &&str| {
+        let is_true = (*kind == conditions::ACCEPTED).then_some(false);
+        condition(kind, is_true, reason, message.clone(), generation, &[], now)
     };
-    if condition.reason != reasons::PROGRESS_DEADLINE_EXCEEDED {
+    let mut all = others.iter().map(draft).collect();
+    Readiness::stalled(reason, message).write(&mut all, generation, &[], now);
+    all
+}
+
+/// Reports an error in the Reconciling condition, without changing the condition's status or timestamp.
+fn set_progress_error(status: &mut ClusterStatus, reason: &str, message: String) {
+    let is_reconciling = |condition: &&mut Condition| condition.type_ == conditions::RECONCILING;
+    if let Some(condition) = status.conditions.iter_mut().find(is_reconciling) {
         condition.reason = reason.to_owned();
-        condition.message = message;
-    } else if !condition.message.contains(&message) {
-        condition.message = format!("{}: {message}", condition.message);
+        condition.message = message.chars().take(MAX_MESSAGE_CHARS).collect();
     }
-    condition.message = condition.message.chars().take(MAX_MESSAGE_CHARS).collect();
 }
 
 /// A 403 response, as reported in the Accepted condition.

@@ -78,6 +78,12 @@ pub(crate) fn health_problem(
     context: &Context<'_>,
     status: &HistoryStatus,
 ) -> Option<(&'static str, String)> {
+    if let Some(name) = &context.observed.history.missing_store {
+        return Some((
+            reasons::STORE_NOT_FOUND,
+            format!("there is no MetaStoreBackupStore {name}"),
+        ));
+    }
     if is_behind(context, status) {
         let observed = &context.observed.history;
         let mut errors =
@@ -93,6 +99,13 @@ pub(crate) fn health_problem(
     if let Some(error) = &status.verification_error {
         let message = format!("the test restore of the history failed: {error}");
         return Some((reasons::VERIFICATION_FAILED, message));
+    }
+    let is_overdue = |time: &&Time| context.has_elapsed(time.0, 2 * TEST_RESTORE_INTERVAL);
+    if let Some(time) = status.last_verified.as_ref().filter(is_overdue) {
+        return Some((
+            reasons::BACKUP_OVERDUE,
+            format!("the history was last verified at {}", time.0),
+        ));
     }
     let gap =
         status.last_gap.as_ref().filter(|gap| !context.has_elapsed(gap.0, GAP_WARNING_PERIOD))?;

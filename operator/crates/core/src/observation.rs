@@ -6,13 +6,15 @@ use std::time::Duration;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{NodeSelector, Taint};
 use metastore_operator_api::{
-    ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorStatus, RestoreSource, TaskSpec,
-    TaskStatus,
+    BackupSummary, ClusterSpec, ClusterStatus, JobPhase, MemberStatus, MirrorStatus, RestoreSource,
+    TaskSpec, TaskStatus,
 };
 use serde::Deserialize;
+use sha2::{Digest, Sha256};
 
 use crate::action::Action;
 use crate::job::JobState;
+use crate::manifest::{Predecessor, RestoreReport};
 pub use crate::records::{Alarm, AlarmKind, BadTemplate, RestoreRecord};
 
 /// Namespace and name of a cluster.
@@ -25,6 +27,8 @@ pub struct Observation {
     pub cluster: String,
     /// Namespace of the cluster.
     pub namespace: String,
+    /// UID of the MetaStoreCluster.
+    pub uid: String,
     /// Generation of the spec.
     pub generation: i64,
     /// The MetaStoreCluster is being deleted.
@@ -33,8 +37,8 @@ pub struct Observation {
     pub has_finalizer: bool,
     /// The pause annotation is set.
     pub is_paused_by_annotation: bool,
-    /// Why the spec cannot be rendered into a template, if it cannot.
-    pub template_error: Option<String>,
+    /// Reason and message if a setting cannot take effect, while the rest of the spec does.
+    pub unapplied_setting: Option<(&'static str, String)>,
     /// The backup artifact to bootstrap from, or why it is unavailable. `None` if the spec names no backup.
     pub bootstrap_artifact: Option<Result<String, BackupUnavailable>>,
     /// The cert-manager API is installed.
@@ -191,8 +195,7 @@ pub struct PersistedState {
     pub survivor: Option<String>,
     /// When space was last reclaimed because of a NOSPACE alarm.
     pub reclaim_started_at: Option<Timestamp>,
-    /// Peak quota usage in percent between the NOSPACE alarm and the end of the first compaction.
-    pub peak_usage_percent: u64,
+
     /// The revision of the operator's last compaction.
     pub compacted_revision: i64,
     /// The lowest quota usage in percent since the operator's last compaction: an estimate of the live data.
@@ -201,12 +204,16 @@ pub struct PersistedState {
     pub planned_compaction: Option<(i64, Timestamp)>,
     /// Names and UIDs of started tasks, newest last. A task that reuses one of these names does not run.
     pub started_tasks: Vec<(String, String)>,
-    /// Names of the started tasks that have failed.
-    pub failed_tasks: Vec<String>,
+    /// Names of the started tasks that have succeeded.
+    pub succeeded_tasks: Vec<String>,
     /// The number of unsuccessful rebalancing attempts, and the time of the last one.
     pub rebalance_attempts: Option<(u32, Timestamp)>,
     /// The backup that the cluster was bootstrapped from: an empty string if there was none, `None` if unknown.
     pub restored_from: Option<String>,
+    /// The clusters whose backups this one was restored from, oldest first.
+    pub predecessors: Vec<Predecessor>,
+    /// UID of the MetaStoreCluster that `good_spec` is from. The data matches its `bootstrap`.
+    pub good_spec_uid: String,
     /// The last known good spec, serialized: all members were serving with it.
     pub good_spec: Option<String>,
     /// The last known good member template, serialized.
@@ -220,8 +227,13 @@ pub struct PersistedState {
 impl BadTemplate {
     /// Whether this is the currently desired template.
     pub fn matches_desired(&self, observed: &Observation) -> bool {
-        self.generation == observed.generation
-            && self.template_hash == observed.desired_template_hash
+        self.generation == observed.generation && self.template_hash == Self::hash(observed)
+    }
+
+    /// Hashes the desired template without the quota, which changes when the volumes grow.
+    pub fn hash(observed: &Observation) -> String {
+        let digest = Sha256::digest(&observed.serialized_template);
+        digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
     }
 }
 
@@ -237,6 +249,9 @@ pub enum BackupUnavailable {
     /// The named MetaStoreBackup has no artifact.
     #[error("the backup {0} is not complete")]
     Incomplete(String),
+    /// The named MetaStoreBackupStore does not exist.
+    #[error("there is no MetaStoreBackupStore {0}")]
+    StoreNotFound(String),
 }
 
 /// The observed state of an in-place restore task.
@@ -355,8 +370,8 @@ pub struct PodObservation {
     pub template_hash: String,
     /// Why the Pod is not running, if Kubernetes reports a reason.
     pub waiting_reason: Option<String>,
-    /// The termination message of the init container that restores a backup.
-    pub restore_result: Option<String>,
+    /// The report of the init container that restores a backup.
+    pub restore_result: Option<RestoreReport>,
     /// The deadline for the kubelet to start or terminate the Pod, which may be in the future. Once the deadline has
     /// passed, the node counts as unresponsive.
     pub node_unresponsive_since: Option<Timestamp>,
@@ -421,8 +436,7 @@ pub struct ProbeResponse {
     pub leader_id: u64,
     /// Whether it is a learner.
     pub is_learner: bool,
-    /// Server version.
-    pub version: String,
+
     /// Storage version.
     pub storage_version: String,
     /// Current revision.
@@ -437,6 +451,8 @@ pub struct ProbeResponse {
     pub db_in_use_bytes: i64,
     /// The quota it is running with. Zero or less if it has none or does not report it.
     pub db_quota_bytes: i64,
+    /// The bytes that count towards the quota.
+    pub quota_used_bytes: i64,
     /// Whether it is mirroring a source cluster, which then controls alarms, users and the quota.
     pub is_mirroring: bool,
     /// The cluster's alarms, as of the last applied entry.
@@ -504,14 +520,19 @@ pub struct TaskObservation {
 /// Backups of the cluster.
 #[derive(Clone, Debug, Default)]
 pub struct BackupsObservation {
-    /// At least one schedule is not suspended.
+    /// The cluster has a schedule. Suspended schedules count only if there is no other.
     pub has_schedule: bool,
-    /// The earliest time at which any schedule is due, counting from its last complete backup. May be in the past.
+    /// Reason and message if a schedule cannot run.
+    pub schedule_problem: Option<(&'static str, String)>,
+    /// The earliest time at which any schedule is due, counting from its last good backup or its creation.
+    /// May be in the past.
     pub next_due: Option<Timestamp>,
-    /// Name, revision and time of the last complete backup.
-    pub last_complete: Option<(String, i64, Timestamp)>,
-    /// Name of the last verified backup.
-    pub last_verified: Option<String>,
+    /// The revision of the last complete backup, or 0.
+    pub last_revision: i64,
+    /// The last verified backup with the cluster's current ID.
+    pub last_verified: Option<BackupSummary>,
+    /// When the first backup after that one is due. May be in the past.
+    pub last_verified_until: Option<Timestamp>,
     /// Name of a failed backup, if it is the newest one of its schedule.
     pub last_failed: Option<String>,
     /// Name of a backup whose verification failed, if it is the newest one of its schedule.
@@ -521,6 +542,8 @@ pub struct BackupsObservation {
 /// The history archiver Pods and the test restore.
 #[derive(Clone, Debug, Default)]
 pub struct HistoryObservation {
+    /// The name of the archive's MetaStoreBackupStore, if that does not exist.
+    pub missing_store: Option<String>,
     /// The Pods' status reports.
     pub reports: Vec<HistoryReport>,
     /// Why a Pod is missing or not responding. Empty if all of them respond.

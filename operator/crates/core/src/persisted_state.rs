@@ -9,7 +9,7 @@ use crate::rules::storage::quota_used_percent;
 /// How many member replacements are recorded: enough to enforce any sensible limit on replacements per hour.
 const MAX_REPLACEMENTS: usize = 100;
 /// How many tasks are recorded. With maximum-length names, the records take a third of a ConfigMap's size limit, or
-/// half of it if all the tasks fail.
+/// half of it if all the tasks succeed.
 const MAX_STARTED_TASKS: usize = 1000;
 
 /// Returns the updated state. `observed` supplies the effective spec and template.
@@ -22,8 +22,18 @@ pub fn change_state(
     match change {
         StateUpdate::RecordClusterId(id) => {
             persisted.cluster_id = Some(*id);
+            let seed = observed.member(&persisted.seed).and_then(|seed| seed.pod.as_ref());
+            let restore = seed.and_then(|pod| pod.restore_result.clone());
+            persisted.predecessors = restore.unwrap_or_default().predecessors;
             // The first member is serving and is the only member, so the spec is known to be good.
             persisted.good_spec = Some(observed.serialized_spec.clone());
+            persisted.good_spec_uid.clone_from(&observed.uid);
+        }
+        StateUpdate::ReplaceSeed(seed) => {
+            if persisted.cluster_id.is_none() {
+                persisted.seed.clone_from(seed);
+                persisted.token = new_token(seed, now);
+            }
         }
         StateUpdate::SetPendingMember(name) => persisted.pending_member = name.clone(),
         StateUpdate::SetMemberToReplace(name) => {
@@ -51,14 +61,12 @@ pub fn change_state(
         }
         StateUpdate::PlanCompaction(revision) => {
             persisted.planned_compaction = revision.map(|revision| (revision, now));
-            // Sample the quota usage now, because the compaction will have freed space by the time it finishes.
-            record_peak_usage(&mut persisted, observed);
         }
         StateUpdate::Compacted(revision) => {
             persisted.compacted_revision = *revision;
             persisted.planned_compaction = None;
             persisted.live_data_percent = quota_used_percent(observed);
-            record_peak_usage(&mut persisted, observed);
+
             if observed.alarm(AlarmKind::Nospace).is_some() {
                 persisted.reclaim_started_at = Some(now);
             }
@@ -68,10 +76,10 @@ pub fn change_state(
             persisted.started_tasks.push((name.clone(), uid.clone()));
             let surplus = persisted.started_tasks.len().saturating_sub(MAX_STARTED_TASKS);
             for (name, _) in persisted.started_tasks.drain(..surplus) {
-                persisted.failed_tasks.retain(|failed| *failed != name);
+                persisted.succeeded_tasks.retain(|succeeded| *succeeded != name);
             }
         }
-        StateUpdate::TaskFailed(name) => persisted.failed_tasks.push(name.clone()),
+        StateUpdate::TaskSucceeded(name) => persisted.succeeded_tasks.push(name.clone()),
         StateUpdate::Rebalance(None) => persisted.rebalance_attempts = None,
         StateUpdate::Rebalance(Some(name)) => {
             let attempts = persisted.rebalance_attempts.map_or(0, |(attempts, _)| attempts);
@@ -79,12 +87,10 @@ pub fn change_state(
             persisted.member_to_replace = Some(name.clone());
             persisted.is_relocating = true;
         }
-        StateUpdate::ReclaimFinished => {
-            persisted.reclaim_started_at = None;
-            persisted.peak_usage_percent = 0;
-        }
+        StateUpdate::ReclaimFinished => persisted.reclaim_started_at = None,
         StateUpdate::RecordGoodSpec => {
             persisted.good_spec = Some(observed.serialized_spec.clone());
+            persisted.good_spec_uid.clone_from(&observed.uid);
             persisted.good_template = Some(observed.serialized_template.clone());
             persisted.bad_template = None;
         }
@@ -102,13 +108,13 @@ pub fn change_state(
             }
             return PersistedState {
                 seed: seed.clone(),
-                // The token is unique, because member names are never reused.
-                token: format!("{seed}-{}", now.as_second()),
+                token: new_token(seed, now),
                 replacements: persisted.replacements,
                 started_tasks: persisted.started_tasks,
-                failed_tasks: persisted.failed_tasks,
+                succeeded_tasks: persisted.succeeded_tasks,
                 restored_from: persisted.restored_from,
                 good_spec: persisted.good_spec,
+                good_spec_uid: persisted.good_spec_uid,
                 good_template: persisted.good_template,
                 bad_template: persisted.bad_template,
                 restore: persisted
@@ -122,10 +128,7 @@ pub fn change_state(
     persisted
 }
 
-/// Records the highest quota usage between a NOSPACE alarm and the end of the first compaction that follows.
-fn record_peak_usage(persisted: &mut PersistedState, observed: &Observation) {
-    if persisted.reclaim_started_at.is_none() {
-        let highest = persisted.peak_usage_percent.max(quota_used_percent(observed));
-        persisted.peak_usage_percent = observed.alarm(AlarmKind::Nospace).map_or(0, |_| highest);
-    }
+/// The token is unique, because member names are never reused.
+fn new_token(seed: &str, now: Timestamp) -> String {
+    format!("{seed}-{}", now.as_second())
 }

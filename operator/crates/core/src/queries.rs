@@ -97,7 +97,7 @@ pub(crate) fn corruption_blocks_removal(context: &Context<'_>, listed: &ListedMe
     })
 }
 
-/// Returns the reason of the Progressing condition while a member is being added.
+/// Returns the reason of the Reconciling condition while a member is being added.
 pub(crate) fn member_add_reason(context: &Context<'_>) -> &'static str {
     let previous = &context.observed.previous_status;
     if context.persisted.member_to_replace.is_some() || previous.voters > previous.replicas {
@@ -266,6 +266,13 @@ pub(crate) fn is_pending_on_old_storage_class(
     })
 }
 
+/// Whether the member must be replaced to get a volume of the spec's storage class.
+pub(crate) fn has_other_storage_class(context: &Context<'_>, member: &MemberObservation) -> bool {
+    let class = member.claim.as_ref().and_then(|claim| claim.storage_class.as_ref());
+    let desired = context.spec.storage.storage_class_name.as_ref();
+    class.zip(desired).is_some_and(|(class, desired)| class != desired)
+}
+
 /// Returns how many entries the member has yet to apply to catch up, or 0 if it is not responding.
 fn lag_entries(observed: &Observation, member: &MemberObservation) -> u64 {
     let highest_commit_index = observed.responses().map(|response| response.raft_index).max();
@@ -395,7 +402,7 @@ pub(crate) fn is_learner_stuck(context: &Context<'_>, member: &MemberObservation
         .is_some_and(|since| context.has_elapsed(since, limit))
 }
 
-/// Whether a learner is on a lost node.
+/// Whether a learner, or a first member that has not served, is on a lost node.
 ///
 /// Kubernetes does not reschedule the Pods of such a node. Abandoning the learner is safe: it does not count towards
 /// the quorum, and its name and volume are never reused, even if the node comes back.

@@ -3,7 +3,8 @@
 use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, names};
 
-use crate::observation::{MemberPhase, Observation};
+use crate::capacity::{FULL_PERCENT, capacity};
+use crate::observation::{BackupUnavailable, MemberPhase, Observation};
 use crate::schedule::Schedule;
 use crate::version::{Version, is_version_change_allowed};
 
@@ -13,15 +14,13 @@ pub(crate) fn spec_rejection(
     observed: &Observation,
 ) -> Option<(String, String)> {
     let reject = |reason: &str, message: String| Some((reason.to_owned(), message));
-    if let Some(message) = &observed.template_error {
-        return reject(reasons::INVALID_OVERLAY, message.clone());
-    }
+
     // After a failed rollout was rolled back, `spec` is the last known good spec and needs no further checks.
     if observed.rollback.is_some() {
         return None;
     }
-    if let Some(message) = bootstrap_backup_error(spec, observed) {
-        return reject(reasons::INVALID_SPEC, message);
+    if let Some((reason, message)) = bootstrap_backup_error(spec, observed) {
+        return reject(reason, message);
     }
     if let Some(message) = unfinished_restore_error(spec, observed) {
         return reject(reasons::INVALID_SPEC, message);
@@ -45,6 +44,9 @@ pub(crate) fn spec_rejection(
     if let Some(message) = version_change_error(spec, observed) {
         return reject(reasons::UNSUPPORTED_VERSION_CHANGE, message);
     }
+    if let Some(message) = quota_error(observed) {
+        return reject(reasons::QUOTA_BELOW_DATA, message);
+    }
     if !observed.name_conflicts.is_empty() {
         let message = format!(
             "these objects exist but were not created by the operator: {}",
@@ -56,30 +58,55 @@ pub(crate) fn spec_rejection(
 }
 
 /// Returns an error if the cluster cannot bootstrap from the spec's backup, or was already bootstrapped without it.
-fn bootstrap_backup_error(spec: &ClusterSpec, observed: &Observation) -> Option<String> {
-    // No specific backup is named, so any data left by an earlier cluster is acceptable.
-    if spec.bootstrap.restore.as_ref().is_some_and(|restore| restore.latest_or_empty.is_some()) {
-        return None;
-    }
+fn bootstrap_backup_error(
+    spec: &ClusterSpec,
+    observed: &Observation,
+) -> Option<(&'static str, String)> {
     let persisted = observed.persisted.as_ref();
-    match observed.bootstrap_artifact.as_ref()? {
+    let desired = match observed.bootstrap_artifact.as_ref()? {
+        Ok(desired) => desired,
         Err(error) => {
             let is_bootstrapped = persisted.is_some_and(|persisted| {
                 persisted.cluster_id.is_some() || persisted.restore.is_some()
             });
-            (!is_bootstrapped).then(|| error.to_string())
+            let reason = match error {
+                BackupUnavailable::StoreNotFound(_) => reasons::STORE_NOT_FOUND,
+                _ => reasons::INVALID_SPEC,
+            };
+            return (!is_bootstrapped).then(|| (reason, error.to_string()));
         }
-        Ok(desired) => {
-            let restored_from = persisted?.restored_from.as_ref()?;
-            (restored_from != desired).then(|| {
-                format!(
-                    "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To restore \
-                     {desired} instead, delete the ConfigMap {} and the volumes",
-                    names::identity(&observed.cluster)
-                )
-            })
-        }
+    };
+
+    // `latestOrEmpty` accepts any data. And once this object has served its data, `bootstrap` no longer
+    // matters: the name of its backup may have been reused.
+    let persisted = persisted?;
+    let accepts_any_data =
+        spec.bootstrap.restore.as_ref().is_some_and(|restore| restore.latest_or_empty.is_some());
+    let has_served = persisted.good_spec.is_some() && persisted.good_spec_uid == observed.uid;
+    if accepts_any_data || has_served || persisted.restored_from.as_ref()? == desired {
+        return None;
     }
+
+    let message = format!(
+        "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To \
+         restore {desired}, give this cluster another name, or remove bootstrap.restore and restore in place"
+    );
+    Some((reasons::INVALID_SPEC, message))
+}
+
+/// Returns an error if the spec lowers the quota so far that the store would be full.
+fn quota_error(observed: &Observation) -> Option<String> {
+    let current = capacity(observed)?;
+    let desired =
+        i64::try_from(observed.quota_bytes).ok().filter(|it| *it < current.quota_bytes)?;
+
+    let used = current.quota_used_bytes;
+    (used.saturating_mul(100) >= desired.saturating_mul(FULL_PERCENT.cast_signed())).then(|| {
+        format!(
+            "the data does not fit into a quota of {desired} bytes: raise config.quota (or, without it, \
+             storage.size), or delete keys and compact"
+        )
+    })
 }
 
 /// Returns an error if `bootstrap.restore` was removed before the restore finished, since the seed (the first member)

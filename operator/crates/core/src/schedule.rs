@@ -15,6 +15,8 @@ pub enum ScheduleError {
     Expression(String, croner::errors::CronError),
     #[error("there is no time zone {0:?}")]
     TimeZone(String),
+    #[error("the schedule {0:?} never occurs")]
+    Never(String),
 }
 
 /// A cron expression with its time zone.
@@ -29,16 +31,20 @@ impl Schedule {
     ///
     /// # Errors
     ///
-    /// [`ScheduleError::Expression`] or [`ScheduleError::TimeZone`] for an invalid argument. The user must fix it.
+    /// A [`ScheduleError`] for an invalid argument, or a date such as February 30. The user must fix it.
     pub fn parse(expression: &str, time_zone: &str) -> Result<Self, ScheduleError> {
         let cron = Cron::from_str(expression)
             .map_err(|error| ScheduleError::Expression(expression.to_owned(), error))?;
         let time_zone =
             TimeZone::get(time_zone).map_err(|_| ScheduleError::TimeZone(time_zone.to_owned()))?;
-        Ok(Self { cron, time_zone })
+        let schedule = Self { cron, time_zone };
+        match schedule.next_after(Timestamp::UNIX_EPOCH) {
+            Some(_) => Ok(schedule),
+            None => Err(ScheduleError::Never(expression.to_owned())),
+        }
     }
 
-    /// Returns the first occurrence after `after`, or `None` if there is none, as for February 30.
+    /// Returns the first occurrence after `after`, if any.
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         let local = after.to_zoned(self.time_zone.clone());
         let next = self.cron.find_next_occurrence(&local, false).ok()?;

@@ -2,18 +2,23 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use metastore_operator_api::conditions::{self, reasons};
 use metastore_operator_api::{
-    BackupSummary, CapacityStatus, CertificatesStatus, ClusterStatus, EndpointsStatus, MemberRole,
-    MemberState, MemberStatus, OperationStatus, Phase, Spread, TlsMode, names,
+    CertificatesStatus, ClusterStatus, MemberRole, MemberState, MemberStatus, OperationStatus,
+    Phase, Spread, TlsMode, names,
 };
 
+use crate::capacity::capacity;
 use crate::classify::{ClusterHealth, is_healthy, list_entry_of};
 use crate::damage::{FAILING_STATES, damage, damage_reason, lacks_storage_report};
 use crate::history;
 use crate::observation::{AlarmKind, MemberObservation, MemberPhase, Observation};
-use crate::queries::{down_reason, has_lost_volume, is_claim_terminating, slow_reason, voters};
+use crate::queries::{
+    down_reason, has_lost_volume, has_other_storage_class, is_claim_terminating, slow_reason,
+    voters, voting_members,
+};
 use crate::readiness::{Readiness, condition, truncate_to_seconds};
 use crate::rules::rollout::{
     ROLLOUT_DEFERRED_MESSAGE, is_operator_upgrade_rollout, is_rollout_deferred,
@@ -28,7 +33,7 @@ const MAX_EXPIRY_WARNING: Duration = Duration::from_secs(7 * 86400);
 /// Quota usage at which the status warns.
 const NEAR_QUOTA_PERCENT: i64 = 90;
 /// How late a backup may be before BackupHealthy becomes false.
-const BACKUP_GRACE_HOURS: i64 = 1;
+const BACKUP_GRACE: Duration = Duration::from_secs(3600);
 
 pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus {
     let observed = context.observed;
@@ -67,12 +72,12 @@ pub(crate) fn status(context: &Context<'_>, why: &Explanation) -> ClusterStatus 
         mirror: observed.mirror.clone().or(observed.previous_status.mirror.clone()),
         capacity: capacity(observed),
         alarms: alarms(observed),
-        backup: backup(observed),
+        backup: observed.backups.last_verified.clone(),
         history: history::status(context),
         certificates: observed.certificates.is_enabled.then(|| CertificatesStatus {
             next_expiry: observed.certificates.next_expiry.map(Time),
         }),
-        endpoints: Some(endpoints(context)),
+        endpoint: Some(endpoint(context)),
         conditions: Vec::new(),
     };
     status.conditions = all_conditions(context, why, &status);
@@ -119,7 +124,7 @@ fn member_status(context: &Context<'_>, member: &MemberObservation) -> MemberSta
         role,
         state,
         since,
-        version: response.map(|response| response.version.clone()),
+        version: version(member).cloned(),
         node: member.pod.as_ref().and_then(|pod| pod.node.clone()),
         // Keep the last reported revision: a restore must start above it.
         revision: response
@@ -156,56 +161,27 @@ fn member_state(
     (if is_new { MemberState::Starting } else { state }, message)
 }
 
-fn oldest_version(observed: &Observation) -> Option<String> {
-    let versions = observed.responses().map(|response| &response.version);
-    versions
-        .filter(|version| !version.is_empty())
-        .min_by_key(|version| Version::parse(version))
-        .cloned()
+/// Members report the version of the etcd API, so the MetaStore version comes from the image tag.
+fn version(member: &MemberObservation) -> Option<&String> {
+    member.pod.as_ref()?.image_tag.as_ref()
 }
 
-fn capacity(observed: &Observation) -> Option<CapacityStatus> {
-    let max_db_bytes = observed.responses().map(|response| response.db_size_bytes).max()?;
-    // A learner that is catching up may hold history that the voters have already compacted.
-    let voters = observed.responses().filter(|response| !response.is_learner);
-    // Space awaiting defragmentation does not count against the quota.
-    let in_use = voters.map(|response| response.db_in_use_bytes).max()?;
-    let quota = i64::try_from(observed.quota_bytes).unwrap_or(i64::MAX);
-    Some(CapacityStatus {
-        quota_bytes: quota,
-        max_db_size: format!("{}Mi", (max_db_bytes + (1 << 20) - 1) >> 20),
-        quota_used_percent: if quota > 0 { in_use.saturating_mul(100) / quota } else { 0 },
-    })
+fn oldest_version(observed: &Observation) -> Option<String> {
+    observed.members.iter().filter_map(version).min_by_key(|tag| Version::parse(tag)).cloned()
 }
 
 fn alarms(observed: &Observation) -> Vec<String> {
     observed.alarms.iter().map(|alarm| format!("{} on {:x}", alarm.kind, alarm.member_id)).collect()
 }
 
-fn backup(observed: &Observation) -> Option<BackupSummary> {
-    let (name, revision, taken_at) = observed.backups.last_complete.clone()?;
-    Some(BackupSummary {
-        last_successful: Some(name),
-        last_revision: Some(revision),
-        recovery_point: Some(Time(taken_at)),
-        last_verified: observed.backups.last_verified.clone(),
-    })
-}
-
-fn endpoints(context: &Context<'_>) -> EndpointsStatus {
-    let observed = context.observed;
+fn endpoint(context: &Context<'_>) -> String {
+    let Observation { cluster, namespace, .. } = context.observed;
     let scheme = context.spec.tls.client.mode.schemes()[0];
-    let address = |service: &str| {
-        let domain = match context.spec.cluster_domain.as_str() {
-            "" => String::new(),
-            domain => format!(".{domain}"),
-        };
-        format!("{scheme}://{service}.{}.svc{domain}:{}", observed.namespace, names::CLIENT_PORT)
+    let domain = match context.spec.cluster_domain.as_str() {
+        "" => String::new(),
+        domain => format!(".{domain}"),
     };
-    EndpointsStatus {
-        client: address(&observed.cluster),
-        read: address(&names::read_service(&observed.cluster)),
-    }
+    format!("{scheme}://{cluster}.{namespace}.svc{domain}:{}", names::CLIENT_PORT)
 }
 
 fn operation(context: &Context<'_>, why: &Explanation) -> Option<OperationStatus> {
@@ -256,9 +232,7 @@ fn all_conditions(
     let drafts = [
         (conditions::ACCEPTED, accepted(context)),
         (conditions::AVAILABLE, available(context, why, status)),
-        (conditions::PROGRESSING, progressing(context, status)),
-        (conditions::DEGRADED, degraded(context, why, status)),
-        (conditions::ALL_MEMBERS_READY, all_members_ready(context, status)),
+        (conditions::ALL_MEMBERS_READY, all_members_ready(context, why, status)),
         (conditions::ALL_MEMBERS_UPDATED, all_members_updated(context)),
         (conditions::CLUSTER_ID_CONSISTENT, cluster_id_consistent(context)),
         (conditions::STORAGE_HEALTHY, storage_healthy(context, status)),
@@ -284,15 +258,19 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     if let Some(cause) = find_unmet(conditions::ACCEPTED) {
         match cause.reason.as_str() {
             // Not a failure: the cluster still matches its spec, and the user cannot fix the operator's template.
-            reasons::OPERATOR_ROLLED_BACK => {}
-            // The same Helm release may still create the Secret or install cert-manager.
-            reasons::SECRET_NOT_FOUND | reasons::CERT_MANAGER_MISSING => return reconciling(cause),
+            reasons::OPERATOR_ROLLED_BACK | reasons::DUPLICATE_OPERATOR => {}
+            // The same Helm release may still create the object or install cert-manager.
+            reasons::SECRET_NOT_FOUND
+            | reasons::STORE_NOT_FOUND
+            | reasons::CERT_MANAGER_MISSING => return reconciling(cause),
             _ => return Readiness::stalled(&cause.reason, &cause.message),
         }
     }
-    let fatal = [reasons::SPLIT_BRAIN_SUSPECTED, reasons::PROGRESS_DEADLINE_EXCEEDED];
-    if let Some(cause) = fatal.into_iter().find_map(find_by_reason) {
+    if let Some(cause) = find_by_reason(reasons::SPLIT_BRAIN_SUSPECTED) {
         return Readiness::stalled(&cause.reason, &cause.message);
+    }
+    if let Some(message) = overdue_operation(context, status) {
+        return Readiness::stalled(reasons::PROGRESS_DEADLINE_EXCEEDED, message);
     }
     if spec.hibernated {
         if observed
@@ -312,7 +290,12 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
     }
     let cause = find_unmet(conditions::AVAILABLE)
         .or_else(|| [reasons::NOSPACE, reasons::CORRUPT].into_iter().find_map(find_by_reason))
-        .or_else(|| find_unmet(conditions::ALL_MEMBERS_READY));
+        .or_else(|| {
+            find_unmet(conditions::ALL_MEMBERS_READY).filter(|c| c.reason != reasons::MEMBER_SLOW)
+        })
+        .or_else(|| {
+            [reasons::RESIZE_PENDING, reasons::CLAIM_DELETED].into_iter().find_map(find_by_reason)
+        });
     if let Some(cause) = cause {
         return reconciling(cause);
     }
@@ -320,6 +303,18 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
         let message = format!("updating {}", observed.stale_objects.join(", "));
         return Readiness::reconciling(reasons::UPDATING, message);
     }
+    // Between two replacements, the cluster briefly has no operation.
+    if observed.members.iter().any(|member| has_other_storage_class(context, member)) {
+        let message = "members are replaced to get the new storage class";
+        if !is_window_open(&spec.maintenance.window, context.now) {
+            return Readiness::ready(
+                reasons::UPDATE_DEFERRED,
+                format!("{message} in the next maintenance window"),
+            );
+        }
+        return Readiness::reconciling(reasons::REPLACING_MEMBER, message);
+    }
+
     let outdated = find_unmet(conditions::ALL_MEMBERS_UPDATED);
     // Between the rolling restarts that enable TLS, all members are briefly up to date.
     let is_enabling_tls = matches!(spec.tls.peer.mode, TlsMode::Allowed | TlsMode::Preferred);
@@ -336,7 +331,7 @@ fn readiness(context: &Context<'_>, status: &ClusterStatus, all: &[Condition]) -
 }
 
 fn members_spread(context: &Context<'_>) -> ConditionDraft {
-    if context.spec.scheduling.spread == Spread::Off || context.spec.replicas == 1 {
+    if context.spec.pods.spread == Spread::Off || context.spec.replicas == 1 {
         return true_condition(reasons::DISABLED, "spreading is disabled");
     }
     match domains_with_quorum(context).first() {
@@ -346,6 +341,10 @@ fn members_spread(context: &Context<'_>) -> ConditionDraft {
         Some(FailureDomain { key, value, .. }) => {
             false_condition(reasons::QUORUM_IN_ONE_ZONE, format!("a quorum runs in {key}={value}"))
         }
+        None if !is_placement_known(context) => unknown_condition(
+            reasons::UNKNOWN,
+            "not all members have a node yet, or the voters are unknown",
+        ),
         None => as_expected("no single node or zone (if there are several) holds a quorum"),
     }
 }
@@ -358,8 +357,38 @@ fn accepted(context: &Context<'_>) -> ConditionDraft {
             let message = format!("{message}; using the last known good spec and template");
             false_condition(reason, message)
         }
-        (None, None) => as_expected("the spec is accepted"),
+        (None, None) => {
+            let problem = unapplied_setting(observed);
+            problem.map_or(as_expected("the spec is accepted"), |(reason, message)| {
+                false_condition(reason, message)
+            })
+        }
     }
+}
+
+/// Returns why a part of the spec is not in effect, while the operator still applies the rest.
+fn unapplied_setting(observed: &Observation) -> Option<(&'static str, String)> {
+    let missing_store = observed.history.missing_store.as_ref().map(|name| {
+        (
+            reasons::STORE_NOT_FOUND,
+            format!("history.storeRef: there is no MetaStoreBackupStore {name}"),
+        )
+    });
+    let duplicate_operator = observed.duplicate_operator.as_ref().map(|namespace| {
+        let message = format!(
+            "the operator is installed twice: the other installation holds a Lease in the \
+             namespace {namespace}; uninstall one of them"
+        );
+        (reasons::DUPLICATE_OPERATOR, message)
+    });
+    observed.unapplied_setting.clone().or(missing_store).or(duplicate_operator)
+}
+
+fn is_placement_known(context: &Context<'_>) -> bool {
+    let has_node =
+        |member: &&MemberObservation| member.pod.as_ref().is_some_and(|pod| pod.node.is_some());
+    let placed = voting_members(context.observed).filter(has_node).count();
+    placed >= 3 && placed == voters(context.observed).len()
 }
 
 fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -> ConditionDraft {
@@ -418,35 +447,30 @@ fn available(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -
     }
 }
 
-fn progressing(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
-    let Some(operation) = &status.operation else {
-        return false_condition(reasons::IDLE, "nothing to do");
-    };
+/// Describes the operation if it has exceeded `progressDeadline`.
+fn overdue_operation(context: &Context<'_>, status: &ClusterStatus) -> Option<String> {
+    let operation = status.operation.as_ref()?;
+    let started = operation.started_at.as_ref()?.0;
     let limit = context.spec.progress_deadline.or(Duration::from_secs(600));
-    let started = operation.started_at.as_ref().map_or(context.now, |time| time.0);
-    if context.now > started && context.now.duration_since(started).unsigned_abs() > limit {
-        return false_condition(
-            reasons::PROGRESS_DEADLINE_EXCEEDED,
-            format!("{} since {started}: {}", operation.operation, operation.step),
-        );
-    }
-    true_condition(&operation.operation, operation.step.clone())
+
+    let is_overdue =
+        context.now > started && context.now.duration_since(started).unsigned_abs() > limit;
+    is_overdue.then(|| format!("{} since {started}: {}", operation.operation, operation.step))
 }
 
-fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) -> ConditionDraft {
-    let observed = context.observed;
+/// Returns the AllMembersReady condition if a member has a problem, as opposed to a planned change.
+fn member_problem(
+    context: &Context<'_>,
+    why: &Explanation,
+    status: &ClusterStatus,
+) -> Option<ConditionDraft> {
     if let Some(reason) = why.degraded {
-        return true_condition(reason, why.text.clone());
+        return Some(false_condition(reason, why.text.clone()));
     }
     if context.spec.hibernated {
-        return false_condition(reasons::HIBERNATED, "the cluster is hibernated");
+        return Some(false_condition(reasons::HIBERNATED, "the cluster is hibernated"));
     }
-    if observed.alarm(AlarmKind::Corrupt).is_some() {
-        return true_condition(reasons::CORRUPT, "a member's data differs from the others'");
-    }
-    if observed.alarm(AlarmKind::Nospace).is_some() {
-        return true_condition(reasons::NOSPACE, "the store is full and is rejecting writes");
-    }
+
     // A member that is restarting for a rolling update will be back shortly.
     let is_restarting = |name: &str| {
         let operation = why.operation.as_ref();
@@ -466,28 +490,22 @@ fn degraded(context: &Context<'_>, why: &Explanation, status: &ClusterStatus) ->
         if !context.spec.recovery.member_replacement.enabled {
             message += ". Failed members are not replaced, because recovery.memberReplacement.enabled is false";
         }
-        return true_condition(worst_damage(status).unwrap_or(reasons::MEMBER_DOWN), message);
+        return Some(false_condition(
+            worst_damage(status).unwrap_or(reasons::MEMBER_DOWN),
+            message,
+        ));
     }
     let is_rolling = status.members.iter().any(|m| is_restarting(&m.name));
     if !is_rolling && matches!(context.health, ClusterHealth::Degraded | ClusterHealth::QuorumLost)
     {
-        return true_condition(reasons::MEMBER_DOWN, "a member has no StatefulSet");
+        return Some(false_condition(reasons::MEMBER_DOWN, "a member has no StatefulSet"));
     }
     let is_slow = |m: &&MemberStatus| {
         let since = m.since.as_ref().filter(|_| m.state == MemberState::Slow);
         since.is_some_and(|since| context.has_elapsed(since.0, context.unhealthy_after()))
     };
-    if let Some(slow) = status.members.iter().find(is_slow) {
-        return true_condition(reasons::MEMBER_SLOW, format_name_and_message(slow));
-    }
-    if let Some(duplicate_operator) = &observed.duplicate_operator {
-        let message = format!(
-            "the operator is installed twice: the other installation holds a Lease in the namespace {duplicate_operator}; uninstall one of \
-             them"
-        );
-        return true_condition(reasons::DUPLICATE_OPERATOR, message);
-    }
-    false_condition(reasons::AS_EXPECTED, "no member has failed")
+    let slow = status.members.iter().find(is_slow).filter(|_| has_all_members(context, status))?;
+    Some(false_condition(reasons::MEMBER_SLOW, format_name_and_message(slow)))
 }
 
 fn format_name_and_message(member: &MemberStatus) -> String {
@@ -503,11 +521,18 @@ fn worst_damage(status: &ClusterStatus) -> Option<&'static str> {
     damage_reason([MemberState::Corrupt, MemberState::Repairing].into_iter().find(is_present)?)
 }
 
-fn all_members_ready(context: &Context<'_>, status: &ClusterStatus) -> ConditionDraft {
-    let all_ready = status.ready_replicas == context.spec.replicas
-        && status.voters == context.spec.replicas
-        && status.replicas == context.spec.replicas;
-    if all_ready {
+fn has_all_members(context: &Context<'_>, status: &ClusterStatus) -> bool {
+    [status.ready_replicas, status.voters, status.replicas] == [context.spec.replicas; 3]
+}
+
+fn all_members_ready(
+    context: &Context<'_>,
+    why: &Explanation,
+    status: &ClusterStatus,
+) -> ConditionDraft {
+    if let Some(problem) = member_problem(context, why, status) {
+        problem
+    } else if has_all_members(context, status) {
         as_expected("every member is serving")
     } else {
         false_condition(reasons::MEMBERS_NOT_READY, format!("{} members are ready", status.ready))
@@ -521,7 +546,9 @@ fn all_members_updated(context: &Context<'_>) -> ConditionDraft {
             || m.pod.as_ref().is_some_and(|pod| pod.template_hash != m.template_hash)
     });
     let outdated: Vec<_> = outdated.map(|m| m.name.as_str()).collect();
-    if outdated.is_empty() {
+    if observed.members.is_empty() {
+        unknown_condition(reasons::UNKNOWN, "there are no members")
+    } else if outdated.is_empty() {
         as_expected("every member is running the desired template")
     } else {
         let mut message = format!("outdated members: {}", outdated.join(", "));
@@ -541,6 +568,9 @@ fn cluster_id_consistent(context: &Context<'_>) -> ConditionDraft {
         ClusterHealth::Uninitialized | ClusterHealth::Bootstrapping => {
             unknown_condition(reasons::BOOTSTRAPPING, "there is no cluster yet")
         }
+        _ if context.observed.responses().next().is_none() => {
+            unknown_condition(reasons::UNKNOWN, "no member is responding")
+        }
         _ => as_expected("all members that respond belong to this cluster"),
     }
 }
@@ -549,6 +579,9 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
     let observed = context.observed;
     if observed.alarm(AlarmKind::Nospace).is_some() {
         return false_condition(reasons::NOSPACE, "the store is full and is rejecting writes");
+    }
+    if observed.alarm(AlarmKind::Corrupt).is_some() {
+        return false_condition(reasons::CORRUPT, "a member's data differs from the others'");
     }
     if let Some(reason) = worst_damage(status) {
         let damaged = status.members.iter().filter(|m| damage_reason(m.state).is_some());
@@ -583,7 +616,7 @@ fn storage_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDr
             format!("volume expansion is pending: {}", expanding.join(", ")),
         );
     }
-    match &status.capacity {
+    match status.capacity.as_ref().filter(|_| observed.responses().next().is_some()) {
         Some(capacity) if capacity.quota_used_percent >= NEAR_QUOTA_PERCENT => false_condition(
             reasons::NEAR_QUOTA,
             format!("{}% of the quota is in use", capacity.quota_used_percent),
@@ -607,20 +640,37 @@ fn backup_healthy(context: &Context<'_>, status: &ClusterStatus) -> ConditionDra
     if let Some(name) = &backups.last_failed {
         return false_condition(reasons::BACKUP_FAILED, format!("see the backup {name}"));
     }
-    if !backups.has_schedule {
-        return match history.map(|history| &history.from) {
-            Some(Some(_)) => as_expected("the history is being archived"),
-            Some(None) => unknown_condition(reasons::UNKNOWN, "archiving has not started yet"),
-            None => unknown_condition(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule"),
-        };
+    if let Some((reason, message)) = &backups.schedule_problem {
+        return false_condition(reason, message.clone());
     }
-    let is_late = backups.next_due.is_some_and(|due| {
-        context.now > due && context.now.duration_since(due).as_hours() >= BACKUP_GRACE_HOURS
-    });
-    match (&backups.last_complete, is_late) {
-        (_, true) => false_condition(reasons::BACKUP_OVERDUE, "a scheduled backup is missing"),
-        (None, false) => unknown_condition(reasons::UNKNOWN, "there is no backup yet"),
-        (Some((name, ..)), false) => as_expected(format!("the last backup is {name}")),
+
+    let is_late = |due: Timestamp| context.has_elapsed(due, BACKUP_GRACE);
+    // A history archive can replace a schedule that was deleted.
+    let next_due = backups.next_due.filter(|_| backups.has_schedule || history.is_none());
+    if next_due.is_some_and(is_late) {
+        let message = if backups.has_schedule {
+            "a scheduled backup is missing or unverified"
+        } else {
+            "the schedule of the last backup is gone: recreate it, or remove that backup's schedule label"
+        };
+        return false_condition(reasons::BACKUP_OVERDUE, message);
+    }
+
+    let is_recent = backups.last_verified_until.is_some_and(|due| !is_late(due));
+    match (&backups.last_verified, history) {
+        (Some(backup), _) if is_recent => {
+            as_expected(format!("the last verified backup is {}", backup.last_verified))
+        }
+        _ if backups.has_schedule => {
+            unknown_condition(reasons::NOT_VERIFIED, "there is no recent verified backup")
+        }
+        (_, Some(history)) if history.last_verified.is_some() => {
+            as_expected("the history is being archived, and has been verified")
+        }
+        (_, Some(_)) => {
+            unknown_condition(reasons::NOT_VERIFIED, "the history has not been verified yet")
+        }
+        (_, None) => unknown_condition(reasons::NO_SCHEDULE, "there is no MetaStoreBackupSchedule"),
     }
 }
 

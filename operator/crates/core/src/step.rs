@@ -124,9 +124,9 @@ pub(crate) enum Step {
 #[derive(Clone, Debug)]
 pub(crate) struct Explanation {
     pub(crate) text: String,
-    /// Reason of the Progressing condition, and the affected member. `None` if the step is not part of an operation.
+    /// Reason of the Reconciling condition, and the affected member. `None` if the step is not part of an operation.
     pub(crate) operation: Option<(&'static str, Option<String>)>,
-    /// Reason of the Degraded condition. If `None`, it is derived from alarms and members.
+    /// Why AllMembersReady is false. If `None`, that is derived from the members.
     pub(crate) degraded: Option<&'static str>,
 }
 

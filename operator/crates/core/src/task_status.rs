@@ -53,9 +53,9 @@ pub fn task_start_record(
     is_needed.then_some(StateUpdate::TaskStarted { name, uid })
 }
 
-/// Returns the failure record for a started task, to be written before the task's status. `None` if no new record is
+/// Returns the success record for a started task, to be written before the task's status. `None` if no new record is
 /// needed.
-pub fn task_failure_record(
+pub fn task_success_record(
     task: &MetaStoreTask,
     step: &TaskStep,
     phase: JobPhase,
@@ -63,14 +63,12 @@ pub fn task_failure_record(
 ) -> Option<StateUpdate> {
     let has_started = recorded_uid(task, persisted).is_some()
         || task_start_record(task, step, persisted).is_some();
-    let is_needed = has_started
-        && matches!(phase, JobPhase::Failed | JobPhase::Rejected)
-        && !has_failed(task, persisted);
-    task.metadata.name.clone().filter(|_| is_needed).map(StateUpdate::TaskFailed)
+    let is_needed = has_started && phase == JobPhase::Succeeded && !has_succeeded(task, persisted);
+    task.metadata.name.clone().filter(|_| is_needed).map(StateUpdate::TaskSucceeded)
 }
 
-fn has_failed(task: &MetaStoreTask, persisted: &PersistedState) -> bool {
-    task.metadata.name.as_ref().is_some_and(|name| persisted.failed_tasks.contains(name))
+fn has_succeeded(task: &MetaStoreTask, persisted: &PersistedState) -> bool {
+    task.metadata.name.as_ref().is_some_and(|name| persisted.succeeded_tasks.contains(name))
 }
 
 /// Returns the status of a task that has not started. `cluster` is `None` if the cluster does not exist.
@@ -82,15 +80,17 @@ pub fn pending_task_status(
 ) -> Option<TaskStatus> {
     let mut status = task.status.clone().unwrap_or_default();
     if is_duplicate_task(task, persisted) {
-        let (result, readiness) = if persisted.is_some_and(|persisted| has_failed(task, persisted))
+        let (result, readiness) = if persisted
+            .is_some_and(|persisted| has_succeeded(task, persisted))
         {
-            let result = "a task with this name has failed; use another name to run it again";
-            (result, Readiness::stalled(reasons::ALREADY_STARTED, result))
-        } else {
             let result =
-                "a task with this name has already started; use another name to run it again";
+                "a task with this name has already succeeded; use another name to run it again";
             // There is nothing left to do, so a deployment that includes this task must not fail.
             (result, Readiness::ready(reasons::ALREADY_STARTED, result))
+        } else {
+            let result = "this task has already started, and is not known to have succeeded; check its \
+                          effect, and create a task with another name to run it again";
+            (result, Readiness::stalled(reasons::ALREADY_STARTED, result))
         };
         status.phase = JobPhase::Rejected;
         status.result = Some(result.to_owned());

@@ -35,11 +35,27 @@ fn voters_in<'a>(observed: &'a Observation, key: &str, value: &str) -> Vec<&'a M
     voting_members(observed).filter(is_inside).collect()
 }
 
+/// Returns how many voters are in each of a member's failure domains, its node last.
+pub(crate) fn voters_in_same_domains(
+    context: &Context<'_>,
+    member: &MemberObservation,
+) -> Vec<usize> {
+    let observed = context.observed;
+    let node = member.pod.as_ref().and_then(|pod| pod.node.as_deref());
+    let count = |key: &str| {
+        let domain = node.and_then(|node| domain_of(observed, node, key));
+        domain.map_or(0, |value| voters_in(observed, key, value).len())
+    };
+
+    let zones = context.spec.pods.topology_keys.iter().filter(|key| *key != HOSTNAME);
+    zones.map(String::as_str).chain([HOSTNAME]).map(count).collect()
+}
+
 /// Returns the domains that host a quorum, nodes first. A zone is ignored if it is the only one.
 pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomain<'a>> {
-    let (observed, scheduling) = (context.observed, &context.spec.scheduling);
+    let (observed, pods) = (context.observed, &context.spec.pods);
     let voters = voters(observed).len();
-    if scheduling.spread == Spread::Off || voters < 3 {
+    if pods.spread == Spread::Off || voters < 3 {
         return Vec::new();
     }
     let quorum_domain = |key: &'a String| {
@@ -52,22 +68,22 @@ pub(crate) fn domains_with_quorum<'a>(context: &Context<'a>) -> Vec<FailureDomai
         let mut values = observed.nodes.iter().filter_map(|node| node.labels.get(key));
         (key == HOSTNAME || values.any(|value| value != domain.value)).then_some(domain)
     };
-    let mut domains: Vec<_> = scheduling.topology_keys.iter().filter_map(quorum_domain).collect();
+    let mut domains: Vec<_> = pods.topology_keys.iter().filter_map(quorum_domain).collect();
     domains.sort_by_key(|domain| domain.key != HOSTNAME);
     domains
 }
 
 /// Returns the nodes on which a new member could run. Affinity and free resources are left to the scheduler.
 fn eligible_nodes<'a>(context: &Context<'a>) -> impl Iterator<Item = &'a NodeObservation> {
-    let scheduling = &context.spec.scheduling;
+    let pods = &context.spec.pods;
     context.observed.nodes.iter().filter(move |node| {
         let has_label = |(key, value)| node.labels.get::<String>(key) == Some(value);
         let is_tolerated = |taint: &Taint| {
             taint.effect == "PreferNoSchedule"
-                || scheduling.tolerations.iter().any(|toleration| tolerates(toleration, taint))
+                || pods.tolerations.iter().any(|toleration| tolerates(toleration, taint))
         };
         !node.is_cordoned
-            && scheduling.node_selector.iter().all(has_label)
+            && pods.node_selector.iter().all(has_label)
             && node.taints.iter().all(is_tolerated)
     })
 }

@@ -8,11 +8,13 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use metastore_operator_api::conditions;
-use metastore_operator_api::{BackupSpec, BackupStatus, JobPhase, JobPodSettings, ScheduleSpec};
+use metastore_operator_api::{
+    BackupSpec, BackupStatus, BackupStore, JobPhase, JobPodSettings, ScheduleSpec,
+};
 use metastore_operator_core::retention::RetentionCandidate;
 use metastore_operator_core::{
     BackupAction, BackupObservation, BackupReport, BackupSource, JobPurpose, JobReport, JobState,
-    ScheduleObservation, ScheduledBackup, VerifyReport, awaited_job, decide_backup,
+    PruneReport, ScheduleObservation, ScheduledBackup, VerifyReport, awaited_job, decide_backup,
     decide_schedule,
 };
 use rand::rngs::StdRng;
@@ -25,7 +27,7 @@ const RUNS: u64 = 500;
 const HOUR: SignedDuration = SignedDuration::from_hours(1);
 
 fn spec() -> BackupSpec {
-    let spec = json!({"clusterRef": {"name": "c"}, "store": {"pvc": {"claimName": "b"}}});
+    let spec = json!({"clusterRef": {"name": "c"}, "storeRef": {"name": "s"}});
     serde_json::from_value(spec).unwrap()
 }
 
@@ -37,6 +39,8 @@ fn observed() -> BackupObservation {
         generation: 1,
         status: BackupStatus::default(),
         is_expired: false,
+        schedule: None,
+        artifact_suffix: ".db.zst",
         source: Ok(BackupSource {
             member: "c-a".into(),
             version: None,
@@ -64,7 +68,7 @@ struct World {
 impl World {
     fn step(&mut self, random: &mut StdRng) {
         self.now += SignedDuration::from_secs(15);
-        let awaited = awaited_job(&self.observed.status, self.observed.is_expired);
+        let awaited = awaited_job(&self.observed.status, self.observed.is_expired, false);
         for (purpose, job) in &mut self.jobs {
             if *job == JobState::Running && random.random_bool(0.5) {
                 *job = random_job_outcome(purpose, random);
@@ -104,7 +108,7 @@ fn random_job_outcome(purpose: &str, random: &mut StdRng) -> JobState {
             ..BackupReport::default()
         }),
         (_, "verify") => JobReport::Verify(VerifyReport::default()),
-        _ => JobReport::Deleted,
+        _ => JobReport::Done,
     })
 }
 
@@ -210,9 +214,9 @@ fn artifact_suffix_reflects_compression_and_encryption() {
         (json!({"compression": "Off"}), ".db"),
         (json!({"encryptionKeyRef": {"name": "k"}}), ".db.zst.age"),
     ] {
-        let mut spec = spec();
-        spec.store = serde_json::from_value(store).unwrap();
-        let artifact = new_artifact(&spec, &observed());
+        let store: BackupStore = serde_json::from_value(store).unwrap();
+        let observed = BackupObservation { artifact_suffix: store.artifact_suffix(), ..observed() };
+        let artifact = new_artifact(&spec(), &observed);
         assert_eq!(artifact, format!("n/c/77/first-0123abcd{suffix}"));
     }
 }
@@ -257,14 +261,14 @@ fn failed_deletion_backs_off_and_is_reported() {
     assert_eq!(condition.type_, conditions::DELETED);
     assert_eq!(condition.status, "False");
     assert_eq!(condition.message, "AccessDenied");
-    observed.job = JobState::Succeeded(JobReport::Deleted);
+    observed.job = JobState::Succeeded(JobReport::Done);
     let decision = decide_backup(&spec(), &observed, now);
     assert_eq!(decision.action, BackupAction::Delete);
 }
 
 fn schedule() -> ScheduleSpec {
     let spec = json!({
-        "clusterRef": {"name": "c"}, "schedule": "0 3 * * *", "store": {"pvc": {"claimName": "b"}},
+        "clusterRef": {"name": "c"}, "schedule": "0 3 * * *", "storeRef": {"name": "s"},
     });
     serde_json::from_value(spec).unwrap()
 }
@@ -276,7 +280,7 @@ fn scheduled_backup(name: &str, phase: JobPhase, run_now: Option<&str>) -> Sched
             taken_at: now(),
             is_complete: phase == JobPhase::Succeeded,
             has_failed_verification: false,
-            is_verified: false,
+            is_verified: phase == JobPhase::Succeeded,
             cluster_id: "77".into(),
         },
         phase,
@@ -358,5 +362,80 @@ fn schedule_is_ready_unless_it_is_invalid() {
         assert_eq!(status.observed_generation, Some(2));
         let active = status.conditions.iter().filter(|c| c.status == "True");
         assert_eq!(active.map(|c| c.type_.as_str()).collect::<Vec<_>>(), [expected]);
+    }
+}
+
+#[test]
+fn failed_or_unverified_backup_is_retried_with_backoff() {
+    let yearly = ScheduleSpec { schedule: "0 0 1 6 *".into(), ..schedule() };
+    for phase in [JobPhase::Failed, JobPhase::Succeeded] {
+        let mut observed =
+            ScheduleObservation { created_at: Some(now()), ..ScheduleObservation::default() };
+        let (mut time, mut name) = (now(), "first".to_owned());
+        for minutes in [1, 2, 4, 8, 16, 32, 64, 128, 256, 360, 360] {
+            let mut backup = scheduled_backup(&name, phase, None);
+            (backup.record.taken_at, backup.record.is_verified) = (time, false);
+            observed.backups.push(backup);
+            time += SignedDuration::from_mins(minutes);
+
+            let early = decide_schedule(&yearly, &observed, time - SignedDuration::from_secs(1));
+            assert_eq!(
+                (early.new_backup, early.status.next_schedule_time),
+                (None, Some(Time(time)))
+            );
+            assert!(
+                early.status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "False")
+            );
+
+            let retry = decide_schedule(&yearly, &observed, time);
+            (name, observed.status) = (retry.new_backup.unwrap().0, retry.status);
+            assert!(observed.backups.iter().all(|backup| backup.record.name != name));
+        }
+
+        let suspended = ScheduleSpec { suspend: true, ..yearly.clone() };
+        assert_eq!(decide_schedule(&suspended, &observed, time).new_backup, None);
+        for phase in [JobPhase::Running, JobPhase::Succeeded] {
+            let mut backup = scheduled_backup(&name, phase, None);
+            backup.record.taken_at = time;
+            let mut observed = observed.clone();
+            observed.backups.push(backup);
+            assert_eq!(decide_schedule(&yearly, &observed, time + 24 * HOUR).new_backup, None);
+        }
+    }
+}
+
+/// After an in-place restore, the earlier backups still have objects.
+#[test]
+fn objects_of_a_predecessor_expire_only_once_a_job_has_found_it_replaced() {
+    let mut spec = schedule();
+    spec.retention.keep_last = 1;
+    let mut old = scheduled_backup("old", JobPhase::Succeeded, None);
+    (old.record.cluster_id, old.record.taken_at) = ("a1".into(), now() - HOUR);
+
+    let report = |ids: &[&str]| {
+        let covered_ids = ids.iter().map(ToString::to_string).collect();
+        JobState::Succeeded(JobReport::Prune(PruneReport {
+            covered_ids,
+            remaining: 1,
+            ..PruneReport::default()
+        }))
+    };
+    for (job, expected) in
+        [(report(&["a1"]), &["old"][..]), (report(&[]), &[]), (JobState::Failed("403".into()), &[])]
+    {
+        let mut observed = ScheduleObservation {
+            backups: vec![old.clone(), scheduled_backup("new", JobPhase::Succeeded, None)],
+            restored_cluster_id: Some("77".into()),
+            ..ScheduleObservation::default()
+        };
+        let first = decide_schedule(&spec, &observed, now());
+        assert!(first.starts_prune && first.expired.is_empty());
+
+        observed.prune_job = job;
+        observed.status = decide_schedule(&spec, &observed, now()).status;
+        observed.prune_job = JobState::Missing;
+        let last = decide_schedule(&spec, &observed, now());
+        assert!(!last.starts_prune);
+        assert_eq!(last.expired, expected);
     }
 }

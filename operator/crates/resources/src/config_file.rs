@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metastore_operator_api::{CompactionMode, TlsMode, names};
+use metastore_operator_api::{CompactionMode, DurationText, TlsMode, names};
 use serde_json::{Value, json};
 
 use crate::context::Cluster;
@@ -77,7 +77,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
     // The peer TLS modes Allowed and Preferred list the same schemes in a different order. Sorting gives both modes the
     // same config, so that switching between them restarts no member.
     peer_listen.sort();
-    let milliseconds = |duration: &metastore_operator_api::DurationText, default_ms: u64| {
+    let milliseconds = |duration: &DurationText, default_ms: u64| {
         let duration = duration.or(std::time::Duration::from_millis(default_ms));
         Value::from(u64::try_from(duration.as_millis()).unwrap_or(default_ms))
     };
@@ -101,7 +101,7 @@ fn config_from_spec(cluster: &Cluster<'_>, member: &str) -> BTreeMap<String, Val
         file.insert("auto-compaction-mode".to_owned(), Value::from(mode));
         file.insert(
             "auto-compaction-retention".to_owned(),
-            Value::from(config.compaction.retention.as_str()),
+            Value::from(DurationText(config.compaction.retention.clone()).go_notation()),
         );
     }
     if spec.tls.client.mode.is_encrypted() {

@@ -1,10 +1,10 @@
 //! The inputs shared by all builders.
 
-use k8s_openapi::api::core::v1::{
-    EnvVar, EnvVarSource, PodTemplateSpec, ResourceRequirements, SecretKeySelector,
-};
+use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ResourceRequirements, SecretKeySelector};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
-use metastore_operator_api::{ClusterSpec, JobPodSettings, TlsSecrets, names, quantity_units};
+use metastore_operator_api::{
+    BackupStore, ClusterSpec, JobPodSettings, TlsSecrets, names, quantity_units,
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -28,6 +28,8 @@ pub struct Cluster<'a> {
     pub smallest_volume_bytes: Option<u64>,
     /// The last known good [`member_template`](crate::member_template). If set, it overrides the spec (a rollback).
     pub good_template: Option<&'a str>,
+    /// The backup store of `spec.history`. `None` without a history, or if the store does not exist.
+    pub history_store: Option<&'a BackupStore>,
     /// Settings of the operator.
     pub platform: &'a PlatformSettings,
 }
@@ -47,6 +49,8 @@ pub struct PlatformSettings {
     pub assigns_user_ids: bool,
     /// Labels by which Prometheus selects PodMonitors.
     pub pod_monitor_labels: StringMap,
+    /// The operator's `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, for the Pods that use a bucket.
+    pub proxy_environment: StringMap,
 }
 
 /// Which optional APIs the Kubernetes cluster has.
@@ -125,11 +129,10 @@ impl Cluster<'_> {
         quota.unwrap_or(volume / 5)
     }
 
-    /// The server container's memory limit. The Pod overlay takes precedence over `spec.resources`.
+    /// The server container's memory limit. The Pod overlay takes precedence over `pods.resources`.
     pub(crate) fn server_memory_limit(&self) -> Option<u64> {
         let from_overlay = || {
-            let overlay: PodTemplateSpec =
-                serde_json::from_value(self.spec.pod_overlay.clone()?).ok()?;
+            let overlay = self.spec.pods.overlay.clone()?;
             let mut containers = overlay.spec?.containers.into_iter();
             memory_limit(
                 &containers
@@ -137,7 +140,7 @@ impl Cluster<'_> {
                     .resources?,
             )
         };
-        from_overlay().or_else(|| memory_limit(self.spec.resources.as_ref()?))
+        from_overlay().or_else(|| memory_limit(&self.spec.pods.resources))
     }
 
     /// Returns the `pod` or `config` part of `good_template`, if set, with this member's name filled in.
@@ -158,7 +161,7 @@ impl Cluster<'_> {
 
     /// The service account of all Pods.
     pub fn service_account(&self) -> &str {
-        match self.spec.pods.service_account_name.as_str() {
+        match self.spec.pods.service_account.name.as_str() {
             "" => self.name,
             name => name,
         }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use metastore_operator_api::{HistorySpec, UndoTask, names};
+use metastore_operator_api::{BackupStore, HistorySpec, UndoTask, names};
 use serde_json::Value;
 
 use crate::config_file::CLIENT_TLS_DIR;
@@ -34,7 +34,7 @@ const SECRETS_ANNOTATION: &str = "metastore.io/secrets-hash";
 
 /// Returns the archiver's Deployment and NetworkPolicy. `secrets_hash` covers the [`history_secrets`].
 pub fn history_objects(cluster: &Cluster<'_>, uses_tls: bool, secrets_hash: &str) -> Vec<Value> {
-    let Some(history) = &cluster.spec.history else {
+    let (Some(history), Some(_)) = (&cluster.spec.history, cluster.history_store) else {
         return Vec::new();
     };
     let mut objects = vec![to_json(deployment(cluster, history, uses_tls, secrets_hash))];
@@ -45,12 +45,13 @@ pub fn history_objects(cluster: &Cluster<'_>, uses_tls: bool, secrets_hash: &str
 }
 
 /// Returns the names of the Secrets that the archiver uses.
-pub fn history_secrets(cluster: &Cluster<'_>, history: &HistorySpec) -> Vec<String> {
-    let (spec, store) = (cluster.spec, &history.store);
+pub fn history_secrets(cluster: &Cluster<'_>, store: &BackupStore) -> Vec<String> {
+    let spec = cluster.spec;
     let secrets = [
         spec.tls.client.mode.is_encrypted().then(|| cluster.tls_secrets().client),
         spec.auth.enabled.then(|| names::operator_secret(cluster.name)),
         store.credentials_secret().map(ToOwned::to_owned),
+        store.ca_secret().map(ToOwned::to_owned),
         store.encryption_key_ref.as_ref().map(|key| key.name.clone()),
     ];
     secrets.into_iter().flatten().collect()
@@ -87,8 +88,8 @@ impl JobBuilder<'_> {
 
 /// Gives `metastore-history` access to the cluster and its archive, if any. `flag` is `--from` or `--to`.
 fn history_access(cluster: &Cluster<'_>, flag: &str, uses_tls: bool) -> PodAccess {
-    let store = cluster.spec.history.as_ref().map(|history| &history.store);
-    let mut access = PodAccess::new(&cluster.job_pod_settings(), store);
+    let store = cluster.history_store;
+    let mut access = PodAccess::new(&cluster.job_pod_settings(), cluster.platform, store);
     if let Some(store) = store {
         access.add_history(flag, store, &format!("{}/{}", cluster.namespace, cluster.name));
     }
@@ -126,8 +127,8 @@ fn deployment(
     let access = history_access(cluster, "--to", uses_tls);
     let mut arguments = vec![
         "archive".to_owned(),
-        format!("--retention={}", history.retention.0),
-        format!("--interval={}", history.interval.0),
+        format!("--retention={}", history.retention.go_notation()),
+        format!("--interval={}", history.interval.go_notation()),
         format!("--scratch-dir={SCRATCH_DIR}"),
         format!("--spool-dir={SCRATCH_DIR}/spool"),
         format!("--listen=0.0.0.0:{}", names::METRICS_PORT),

@@ -5,12 +5,16 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use metastore_operator_api::{JobPodSettings, RestoreSource, names};
 
+use serde_json::Value;
+
 use crate::context::{Cluster, PlatformSettings};
 use crate::parts::{controller_reference, string_map, strings};
 use crate::pod::PodAccess;
 
 const JOB_DEADLINE_SECONDS: i64 = 6 * 3600;
 const JOB_BACKOFF_LIMIT: i32 = 1;
+/// Kubernetes waits 10, 20 and 40 seconds between the attempts. A schedule retries for longer.
+const BACKUP_BACKOFF_LIMIT: i32 = 3;
 
 /// TTL of a finished Job and its scratch volume. The operator has recorded the Job's result by then. If a Job fails to
 /// delete a backup, the operator creates a new Job once the failed Job's TTL has expired.
@@ -19,7 +23,7 @@ const JOB_TTL_SECONDS: i32 = 3600;
 /// The owner of a Job. Deleting the owner garbage-collects the Job.
 #[derive(Clone, Debug)]
 pub struct JobOwner<'a> {
-    /// `MetaStoreBackup`, `MetaStoreTask` or `MetaStoreCluster`.
+    /// The kind of one of our custom resources.
     pub kind: &'static str,
     /// The owner's name.
     pub name: &'a str,
@@ -41,27 +45,35 @@ pub struct JobBuilder<'a> {
 }
 
 impl JobBuilder<'_> {
-    /// Builds the Job that backs up `member`, which should be a follower if possible.
+    /// Builds the Job that backs up `member`, which should be a follower if possible. `origin` goes into
+    /// the manifest.
     pub fn backup(
         &self,
         name: &str,
         target: &RestoreSource,
         cluster: &Cluster<'_>,
         member: &str,
+        origin: Value,
     ) -> Job {
-        let mut access = PodAccess::for_source(self.pods, target);
+        let mut access = PodAccess::for_source(self.pods, self.platform, target);
         access.add_cluster(cluster, &cluster.client_url(member));
-        self.build(name, "backup", Some(cluster.name), access)
+        access.settings["origin"] = origin;
+
+        let mut job = self.build(name, "backup", Some(cluster.name), access);
+        job.spec.get_or_insert_default().backoff_limit = Some(BACKUP_BACKOFF_LIMIT);
+        job
     }
 
-    /// Builds the Job that restores a backup in scratch space and checks it against the hash of the live data.
-    pub fn verify(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "verify", None, PodAccess::for_source(self.pods, source))
+    /// Builds a Job that needs only the backup store. `purpose` is a command of the agent, such as `verify`.
+    pub fn for_artifact(&self, name: &str, purpose: &str, source: &RestoreSource) -> Job {
+        self.build(name, purpose, None, PodAccess::for_source(self.pods, self.platform, source))
     }
 
-    /// Builds the Job that deletes a backup's snapshot file (the artifact) and manifest.
-    pub fn delete(&self, name: &str, source: &RestoreSource) -> Job {
-        self.build(name, "delete", None, PodAccess::for_source(self.pods, source))
+    /// Builds the Job that applies a schedule's retention to the earlier backups in a cluster's directory.
+    pub fn prune(&self, name: &str, directory: &RestoreSource, request: Value) -> Job {
+        let mut access = PodAccess::for_source(self.pods, self.platform, directory);
+        access.settings["prune"] = request;
+        self.build(name, "prune", None, access)
     }
 
     /// Builds a Job that runs `agent <purpose>`. `cluster` is the cluster that the Job connects to, if any.

@@ -4,10 +4,10 @@
 //! file. Does no I/O. Functions that return several kinds of object return JSON instead of k8s-openapi types.
 //!
 //! ```no_run
-//! # use metastore_operator_resources::{Cluster, InvalidOverlay, stateful_set};
-//! # fn example(cluster: &Cluster<'_>) -> Result<(), InvalidOverlay> {
-//! let set = stateful_set(cluster, "main-a1b2c", "running", 1, None)?;
-//! # Ok(()) }
+//! # use metastore_operator_resources::{Cluster, stateful_set};
+//! # fn example(cluster: &Cluster<'_>) {
+//! let set = stateful_set(cluster, "main-a1b2c", "running", 1, None);
+//! # }
 //! ```
 
 mod config_file;
@@ -29,7 +29,7 @@ pub use context::{Capabilities, Cluster, PlatformSettings};
 pub use history::{history_objects, history_secrets, history_test_restore};
 pub use jobs::{JobBuilder, JobOwner};
 pub use member::{
-    InvalidOverlay, SeedRestore, claim, config_map, member_template, mount_root_password,
+    SeedRestore, claim, claim_metadata_patch, config_map, member_template, mount_root_password,
     set_template_hash, stateful_set, template_hash,
 };
 pub use monitoring::has_pod_monitor;

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use metastore_operator_api::{RestoreSource, Spread, TlsMode, names};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use crate::config_file::{
@@ -19,16 +19,11 @@ use crate::config_file::{
 };
 use crate::context::{Cluster, MEMBER_PLACEHOLDER};
 use crate::parts::{
-    annotate, claim_spec, claim_volume, container_port, empty_dir_volume, env_var, http_get, label,
-    label_selector, mount, non_empty, read_only_mount, references, secret_volume, string_map,
-    strings, volume,
+    StringMap, add_metadata, annotate, claim_spec, claim_volume, container_port, empty_dir_volume,
+    env_var, http_get, label, label_selector, mount, non_empty, read_only_mount, references,
+    secret_volume, string_map, strings, volume,
 };
 use crate::pod::{PodAccess, container_security, pod_metadata, pod_security, pull_policy};
-
-/// The error for a `spec.podOverlay` that does not match Kubernetes' schema.
-#[derive(Debug, thiserror::Error)]
-#[error("spec.podOverlay is not a valid Pod template: {0}")]
-pub struct InvalidOverlay(serde_json::Error);
 
 /// Time for a leadership transfer and a clean shutdown. The server normally exits much sooner.
 const TERMINATION_GRACE_SECONDS: i64 = 60;
@@ -51,24 +46,20 @@ pub struct SeedRestore {
 }
 
 /// Builds the StatefulSet of a member.
-///
-/// # Errors
-///
-/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
 pub fn stateful_set(
     cluster: &Cluster<'_>,
     member: &str,
     phase: &str,
     replicas: i32,
     restore: Option<&SeedRestore>,
-) -> Result<StatefulSet, InvalidOverlay> {
-    let mut hash = template_hash(cluster)?;
+) -> StatefulSet {
+    let mut hash = template_hash(cluster);
     if restore.is_some() {
         // A different hash makes the member restart after the restore, so that its Pod no longer has the backup store's
         // PVC and credentials.
         hash.insert_str(0, names::RESTORING_HASH_PREFIX);
     }
-    let mut template = member_pod(cluster, member)?;
+    let mut template = member_pod(cluster, member);
     if let Some(restore) = restore {
         add_restore(cluster, member, restore, template.spec.get_or_insert_default());
     }
@@ -92,7 +83,7 @@ pub fn stateful_set(
     };
     let mut set = StatefulSet { metadata, spec: Some(spec), status: None };
     set_template_hash(&mut set, &hash);
-    Ok(set)
+    set
 }
 
 /// Sets the template hash of a StatefulSet and of its Pod.
@@ -110,52 +101,38 @@ fn member_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
 ///
 /// The template is the same for all members except for the name. The operator records it while all members are
 /// healthy, and rolls back to it if a new spec or operator version turns out to be bad.
-///
-/// # Errors
-///
-/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
-pub fn member_template(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
+pub fn member_template(cluster: &Cluster<'_>) -> String {
     let mut config = member_config(cluster, MEMBER_PLACEHOLDER);
     config.remove(QUOTA_KEY);
-    Ok(json!({"pod": member_pod(cluster, MEMBER_PLACEHOLDER)?, "config": config}).to_string())
+    json!({"pod": member_pod(cluster, MEMBER_PLACEHOLDER), "config": config}).to_string()
 }
 
 /// Hashes the desired template and the storage quota. The hash is the same for all members.
-///
-/// # Errors
-///
-/// [`InvalidOverlay`] if `spec.podOverlay` is not a valid Pod template. The user must fix the spec.
-pub fn template_hash(cluster: &Cluster<'_>) -> Result<String, InvalidOverlay> {
-    let template = member_template(cluster)?;
+pub fn template_hash(cluster: &Cluster<'_>) -> String {
+    let template = member_template(cluster);
     let digest = Sha256::digest(format!("{template}\n{}", cluster.quota_bytes()).as_bytes());
     let digits = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
-    Ok(digits.collect())
+    digits.collect()
 }
 
-fn member_pod(cluster: &Cluster<'_>, member: &str) -> Result<PodTemplateSpec, InvalidOverlay> {
-    match cluster.good_template_part("pod", member) {
-        Some(pod) => Ok(pod),
-        None => pod_template_from_spec(cluster, member),
-    }
+fn member_pod(cluster: &Cluster<'_>, member: &str) -> PodTemplateSpec {
+    let last_good = cluster.good_template_part("pod", member);
+    last_good.unwrap_or_else(|| pod_template_from_spec(cluster, member))
 }
 
-fn pod_template_from_spec(
-    cluster: &Cluster<'_>,
-    member: &str,
-) -> Result<PodTemplateSpec, InvalidOverlay> {
+fn pod_template_from_spec(cluster: &Cluster<'_>, member: &str) -> PodTemplateSpec {
     let pods = &cluster.spec.pods;
     let own_labels = cluster.member_labels(member);
     let mut template = PodTemplateSpec {
         metadata: Some(pod_metadata(&pods.labels, own_labels.clone(), &pods.annotations)),
         spec: Some(pod_spec(cluster, member)),
     };
-    if let Some(overlay) = &cluster.spec.pod_overlay {
-        let overlay = serde_json::from_value(overlay.clone());
-        template.merge_from(overlay.map_err(InvalidOverlay)?);
+    if let Some(overlay) = &pods.overlay {
+        template.merge_from(overlay.clone());
         // An overlay cannot change the labels by which the operator finds Pods.
         template.metadata.get_or_insert_default().labels.get_or_insert_default().extend(own_labels);
     }
-    Ok(template)
+    template
 }
 
 /// The mounts that the server and the restore container share.
@@ -194,7 +171,7 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
             mounts.push(read_only_mount(name, dir));
         }
     }
-    let scheduling = &spec.scheduling;
+    let pods = &spec.pods;
     let mut pod = PodSpec {
         service_account_name: Some(cluster.service_account().to_owned()),
         automount_service_account_token: Some(false),
@@ -204,10 +181,10 @@ fn pod_spec(cluster: &Cluster<'_>, member: &str) -> PodSpec {
         containers: vec![server_container(cluster, mounts)],
         volumes: Some(volumes),
         image_pull_secrets: non_empty(&references(&spec.image.pull_secrets)),
-        affinity: scheduling.affinity.clone(),
-        priority_class_name: non_empty(&scheduling.priority_class_name),
-        node_selector: non_empty(&scheduling.node_selector),
-        tolerations: non_empty(&scheduling.tolerations),
+        affinity: pods.affinity.clone(),
+        priority_class_name: non_empty(&pods.priority_class_name),
+        node_selector: non_empty(&pods.node_selector),
+        tolerations: non_empty(&pods.tolerations),
         ..Default::default()
     };
     add_spread_rules(cluster, &mut pod);
@@ -248,14 +225,14 @@ fn server_container(cluster: &Cluster<'_>, mounts: Vec<VolumeMount>) -> Containe
         // Puts the reason for a crash into the Pod status, which the operator copies to the cluster status.
         termination_message_policy: Some("FallbackToLogsOnError".into()),
         volume_mounts: Some(mounts),
-        resources: spec.resources.clone(),
+        resources: non_empty(&spec.pods.resources),
         ..Default::default()
     }
 }
 
 fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
-    let scheduling = &cluster.spec.scheduling;
-    match scheduling.spread {
+    let pods = &cluster.spec.pods;
+    match pods.spread {
         Spread::Off => {}
         // Avoid soft topology spread constraints: the scheduler ignores all of them if a node lacks one of the labels
         // (kubernetes #102136), and nodes outside clouds rarely have a zone.
@@ -268,7 +245,7 @@ fn add_spread_rules(cluster: &Cluster<'_>, pod: &mut PodSpec) {
                 label_selector: Some(label_selector(cluster.selector())),
                 ..Default::default()
             };
-            let keys = &scheduling.topology_keys;
+            let keys = &pods.topology_keys;
             pod.topology_spread_constraints = Some(keys.iter().map(constraint).collect());
         }
     }
@@ -286,7 +263,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
             ..PodAffinityTerm::default()
         },
     };
-    let terms = cluster.spec.scheduling.topology_keys.iter().map(term);
+    let terms = cluster.spec.pods.topology_keys.iter().map(term);
     affinity
         .pod_anti_affinity
         .get_or_insert_default()
@@ -301,7 +278,7 @@ fn add_anti_affinity(cluster: &Cluster<'_>, affinity: &mut Affinity) {
 /// and the restored data.
 fn add_restore(cluster: &Cluster<'_>, member: &str, restore: &SeedRestore, pod: &mut PodSpec) {
     let job_settings = cluster.job_pod_settings();
-    let mut access = PodAccess::for_source(&job_settings, &restore.source);
+    let mut access = PodAccess::for_source(&job_settings, cluster.platform, &restore.source);
     for (key, value) in [
         ("dataDirectory", json!(DATA_DIR)),
         ("name", json!(member)),
@@ -356,7 +333,7 @@ pub fn mount_root_password(cluster: &Cluster<'_>, set: &mut StatefulSet) {
 /// Builds a member's PVC. It has no owner reference, so it is only ever deleted deliberately.
 pub fn claim(cluster: &Cluster<'_>, member: &str) -> PersistentVolumeClaim {
     let storage = &cluster.spec.storage;
-    let mut metadata = cluster.retained_metadata(&names::claim(member));
+    let mut metadata = custom_claim_metadata(cluster, member);
     label(&mut metadata, names::MEMBER_LABEL, member);
     if cluster.spec.tls.peer.mode == TlsMode::Required {
         annotate(&mut metadata, names::PEER_TLS_ANNOTATION, "true");
@@ -366,6 +343,49 @@ pub fn claim(cluster: &Cluster<'_>, member: &str) -> PersistentVolumeClaim {
     }
     let spec = claim_spec(&storage.size, storage.storage_class_name.clone());
     PersistentVolumeClaim { metadata, spec: Some(spec), status: None }
+}
+
+/// A PVC's metadata with the labels and annotations of `spec.storage`, and a record of them.
+fn custom_claim_metadata(cluster: &Cluster<'_>, member: &str) -> ObjectMeta {
+    let storage = &cluster.spec.storage;
+    let mut metadata = cluster.retained_metadata(&names::claim(member));
+    add_metadata(&mut metadata, &storage.labels, &storage.annotations);
+
+    let mut custom = ObjectMeta::default();
+    add_metadata(&mut custom, &storage.labels, &storage.annotations);
+    if custom != ObjectMeta::default() {
+        annotate(&mut metadata, names::CUSTOM_METADATA_ANNOTATION, &json!(custom).to_string());
+    }
+    metadata
+}
+
+/// Returns the merge patch that updates the labels and annotations of a PVC, or `None` if they are
+/// up to date. It removes only those that an earlier spec has set.
+pub fn claim_metadata_patch(
+    cluster: &Cluster<'_>,
+    member: &str,
+    live: &ObjectMeta,
+) -> Option<Value> {
+    let record = |metadata: &ObjectMeta| {
+        metadata.annotations.as_ref()?.get(names::CUSTOM_METADATA_ANNOTATION).cloned()
+    };
+    let desired = custom_claim_metadata(cluster, member);
+    if record(live) == record(&desired) {
+        return None;
+    }
+
+    let previous = record(live).and_then(|text| serde_json::from_str::<ObjectMeta>(&text).ok());
+    let mut previous = previous.unwrap_or_default();
+    annotate(&mut previous, names::CUSTOM_METADATA_ANNOTATION, "");
+    let changes = |previous: Option<StringMap>, desired: Option<StringMap>| {
+        let removed = previous.into_iter().flatten().map(|(key, _)| (key, Value::Null));
+        let set = desired.into_iter().flatten().map(|(key, value)| (key, Value::from(value)));
+        removed.chain(set).collect::<Value>()
+    };
+
+    let labels = changes(previous.labels, desired.labels);
+    let annotations = changes(previous.annotations, desired.annotations);
+    Some(json!({"metadata": {"labels": labels, "annotations": annotations}}))
 }
 
 /// Builds the ConfigMap with a member's config file. It is mounted as a directory, so updates reach a running Pod, and

@@ -36,6 +36,12 @@ pub(crate) fn label(metadata: &mut ObjectMeta, key: &str, value: &str) {
     metadata.labels.get_or_insert_default().insert(key.to_owned(), value.to_owned());
 }
 
+/// Adds the user's labels and annotations. The CRD rejects the keys that the operator depends on.
+pub(crate) fn add_metadata(metadata: &mut ObjectMeta, labels: &StringMap, annotations: &StringMap) {
+    labels.iter().for_each(|(key, value)| label(metadata, key, value));
+    annotations.iter().for_each(|(key, value)| annotate(metadata, key, value));
+}
+
 pub(crate) fn strings<const N: usize>(items: [&str; N]) -> Option<Vec<String>> {
     Some(items.map(str::to_owned).into())
 }

@@ -24,6 +24,8 @@ pub(crate) const SCRATCH_DIR: &str = "/scratch";
 /// Mount path of the backup store's encryption key.
 const BACKUP_KEY_DIR: &str = "/etc/metastore/backup-key";
 
+/// Mount path of the private CA of the backup store's endpoint.
+const BACKUP_CA_DIR: &str = "/etc/metastore/backup-ca";
 /// User and group of every container: `nonroot` of distroless images.
 const USER_ID: i64 = 65532;
 
@@ -99,7 +101,11 @@ pub(crate) struct PodAccess {
 
 impl PodAccess {
     /// Grants access to scratch space and, if given, a backup store.
-    pub(crate) fn new(pod_settings: &JobPodSettings, store: Option<&BackupStore>) -> Self {
+    pub(crate) fn new(
+        pod_settings: &JobPodSettings,
+        platform: &PlatformSettings,
+        store: Option<&BackupStore>,
+    ) -> Self {
         let mut access = Self {
             settings: json!({"scratchDirectory": SCRATCH_DIR}),
             history_flags: Vec::new(),
@@ -110,6 +116,9 @@ impl PodAccess {
         };
         if let Some(store) = store {
             access.add_store(store);
+            if store.pvc.is_none() {
+                access.add_proxy(&platform.proxy_environment);
+            }
         }
         access.mounts.push(mount("scratch", SCRATCH_DIR));
         access.volumes.push(scratch_volume(pod_settings.scratch.as_ref()));
@@ -117,8 +126,12 @@ impl PodAccess {
     }
 
     /// Grants access to a backup's snapshot file (the artifact), or to a point in time in a history archive.
-    pub(crate) fn for_source(pod_settings: &JobPodSettings, source: &RestoreSource) -> Self {
-        let mut access = Self::new(pod_settings, Some(&source.store));
+    pub(crate) fn for_source(
+        pod_settings: &JobPodSettings,
+        platform: &PlatformSettings,
+        source: &RestoreSource,
+    ) -> Self {
+        let mut access = Self::new(pod_settings, platform, Some(&source.store));
         access.settings["artifact"] = source.display_name().into();
         if let Some(history) = &source.history {
             access.add_history("--from", &source.store, history);
@@ -137,10 +150,29 @@ impl PodAccess {
             self.settings["keyFile"] = format!("{BACKUP_KEY_DIR}/age.key").into();
             self.mount_secret("backup-key", &key.name, BACKUP_KEY_DIR);
         }
+        if let Some(name) = store.ca_secret() {
+            self.set_env("AWS_CA_BUNDLE", &format!("{BACKUP_CA_DIR}/ca.crt"));
+            self.mount_secret("backup-ca", name, BACKUP_CA_DIR);
+        }
         if let Some(name) = store.credentials_secret() {
             let secret_ref = Some(SecretEnvSource { name: name.to_owned(), optional: None });
             self.env_from.push(EnvFromSource { secret_ref, ..Default::default() });
         }
+    }
+
+    /// Passes the operator's proxy on. Connections to Services and members bypass it.
+    fn add_proxy(&mut self, environment: &StringMap) {
+        let proxies: Vec<_> = environment.iter().filter(|(name, _)| *name != "NO_PROXY").collect();
+        if proxies.is_empty() {
+            return;
+        }
+
+        for (name, url) in proxies {
+            self.set_env(name, url);
+        }
+        let exceptions = environment.get("NO_PROXY").map(String::as_str).into_iter();
+        let exceptions: Vec<_> = exceptions.chain([".svc", ".svc.cluster.local"]).collect();
+        self.set_env("NO_PROXY", &exceptions.join(","));
     }
 
     /// Adds `<flag>=<archive location>` to the `metastore-history` flags. `namespaced_name` is `<namespace>/<cluster>`.

@@ -10,7 +10,7 @@ use k8s_openapi::api::networking::v1::{
     NetworkPolicySpec,
 };
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use metastore_operator_api::{ServiceType, names};
 use serde_json::Value;
@@ -18,12 +18,12 @@ use serde_json::Value;
 use crate::context::{Capabilities, Cluster};
 use crate::monitoring::{has_pod_monitor, pod_monitors};
 use crate::parts::{
-    StringMap, label_selector, non_empty, port_number, string_map, strings, to_json,
+    StringMap, add_metadata, label_selector, non_empty, port_number, string_map, strings, to_json,
 };
 use crate::third_party::{CERTIFICATE, CertificateSpec, Kind, POD_MONITOR, PrivateKey, object};
 
-/// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and the client Services
-/// are omitted unless `is_open_to_clients` is set.
+/// Builds all shared objects. The PodDisruptionBudget is omitted if `min_available` is `None`, and the client Service
+/// is omitted unless `is_open_to_clients` is set.
 pub fn shared_objects(
     cluster: &Cluster<'_>,
     min_available: Option<i32>,
@@ -34,14 +34,13 @@ pub fn shared_objects(
     let mut objects = Vec::new();
     // If the spec later names a custom ServiceAccount, the ServiceAccount created here is not deleted: members keep
     // using the old one until they restart.
-    if spec.pods.service_account_name.is_empty() {
+    if spec.pods.service_account.name.is_empty() {
         objects.push(to_json(service_account(cluster)));
     }
     objects.push(to_json(peer_service(cluster)));
     if is_open_to_clients {
         // Clients must not reach a member until we are sure which cluster it belongs to.
         objects.push(to_json(client_service(cluster)));
-        objects.push(to_json(read_service(cluster)));
     }
     objects.extend(min_available.map(|quorum| to_json(disruption_budget(cluster, quorum))));
     if spec.network_policy.enabled {
@@ -66,9 +65,14 @@ pub fn obsolete_objects(
     let mut all = vec![
         (kind::<PodDisruptionBudget>(), name.to_owned()),
         (kind::<NetworkPolicy>(), name.to_owned()),
-        (kind::<Deployment>(), names::history(name)),
-        (kind::<NetworkPolicy>(), names::history(name)),
     ];
+    // An archiver keeps running while its MetaStoreBackupStore is missing.
+    if cluster.spec.history.is_none() || cluster.history_store.is_some() {
+        all.extend(
+            [kind::<Deployment>(), kind::<NetworkPolicy>()]
+                .map(|kind| (kind, names::history(name))),
+        );
+    }
     if capabilities.prometheus {
         all.extend([(POD_MONITOR, name.to_owned()), (POD_MONITOR, names::history(name))]);
     }
@@ -92,11 +96,10 @@ fn kind<K: Resource>() -> Kind {
 }
 
 fn service_account(cluster: &Cluster<'_>) -> ServiceAccount {
-    ServiceAccount {
-        metadata: cluster.metadata(cluster.name),
-        automount_service_account_token: Some(false),
-        ..Default::default()
-    }
+    let settings = &cluster.spec.pods.service_account;
+    let mut metadata = cluster.metadata(cluster.name);
+    add_metadata(&mut metadata, &settings.labels, &settings.annotations);
+    ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() }
 }
 
 /// A Service that selects all members.
@@ -134,15 +137,22 @@ fn client_service(cluster: &Cluster<'_>) -> Service {
         ServiceType::NodePort => "NodePort",
         ServiceType::LoadBalancer => "LoadBalancer",
     };
-    let spec = ServiceSpec { type_: Some(service_type.into()), ..Default::default() };
-    let mut service = service(cluster, cluster.name, &[("client", names::CLIENT_PORT)], spec);
-    service.metadata.annotations = non_empty(&cluster.spec.service.annotations);
-    service
-}
+    let settings = &cluster.spec.service;
+    let spec = ServiceSpec {
+        type_: Some(service_type.into()),
+        load_balancer_class: settings.load_balancer_class.clone(),
+        load_balancer_source_ranges: non_empty(&settings.load_balancer_source_ranges),
+        external_traffic_policy: settings.external_traffic_policy.clone(),
+        ip_family_policy: settings.ip_family_policy.clone(),
+        ..Default::default()
+    };
 
-fn read_service(cluster: &Cluster<'_>) -> Service {
-    let spec = ServiceSpec { type_: Some("ClusterIP".into()), ..Default::default() };
-    service(cluster, &names::read_service(cluster.name), &[("client", names::CLIENT_PORT)], spec)
+    let mut service = service(cluster, cluster.name, &[("client", names::CLIENT_PORT)], spec);
+    add_metadata(&mut service.metadata, &settings.labels, &settings.annotations);
+    for port in service.spec.iter_mut().flat_map(|spec| spec.ports.iter_mut().flatten()) {
+        port.node_port = settings.node_port;
+    }
+    service
 }
 
 /// Protects the quorum. We keep the default `unhealthyPodEvictionPolicy`: an unhealthy Pod may be evicted while the
@@ -156,8 +166,8 @@ fn disruption_budget(cluster: &Cluster<'_>, quorum: i32) -> PodDisruptionBudget 
     PodDisruptionBudget { metadata: cluster.metadata(cluster.name), spec: Some(spec), status: None }
 }
 
-/// Restricts the peer port to members. With `clientPodLabels`, also restricts the client port to the allowed clients.
-/// Without that field, all other ports stay open, because sidecars and service meshes use ports of their own.
+/// Restricts the peer port to members. If the spec names clients, also restricts the client port to them.
+/// Otherwise all other ports stay open, because sidecars and service meshes use ports of their own.
 fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let range = |first: u16, last: u16| NetworkPolicyPort {
         end_port: Some(last.into()),
@@ -167,7 +177,7 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     let clients = allowed_clients(cluster);
     if clients.is_none() {
         // The client and metrics ports are also listed individually, because some CNI plugins ignore `endPort`.
-        ports.extend([range(1, names::PEER_PORT - 1), range(names::PEER_PORT + 1, u16::MAX)]);
+        ports.extend([range(1, names::PEER_PORT - 1), range(names::METRICS_PORT + 1, u16::MAX)]);
     }
     let rules = vec![
         NetworkPolicyIngressRule { from: Some(vec![pods_with(cluster.selector())]), ports: None },
@@ -177,14 +187,16 @@ fn network_policy(cluster: &Cluster<'_>) -> NetworkPolicy {
     ingress_policy(cluster.metadata(cluster.name), cluster.selector(), rules)
 }
 
-/// Allows ingress to the metrics port. Sources are restricted only if `clientPodLabels` and `metricsNamespaces` are
-/// set.
+/// Allows ingress to the metrics port. Sources are restricted only if `metricsNamespaces` is set.
 pub(crate) fn metrics_rule(cluster: &Cluster<'_>) -> NetworkPolicyIngressRule {
-    let namespaces = &cluster.spec.network_policy.metrics_namespaces;
-    let mut from = allowed_clients(cluster).filter(|_| !namespaces.is_empty());
-    if let Some(from) = &mut from {
-        from.extend(namespaces.iter().map(|name| pods_in_namespace(name)));
-    }
+    let namespaces = non_empty(&cluster.spec.network_policy.metrics_namespaces);
+    let from = namespaces.map(|namespaces| {
+        namespaces
+            .iter()
+            .map(|name| pods_in_namespace(name))
+            .chain(operator_pods(cluster))
+            .collect()
+    });
     NetworkPolicyIngressRule { from, ports: Some(vec![tcp_port(names::METRICS_PORT)]) }
 }
 
@@ -222,30 +234,41 @@ fn pods_in_namespace(name: &str) -> NetworkPolicyPeer {
 
 /// Returns the sources that may reach the client port. `None` means no restriction.
 fn allowed_clients(cluster: &Cluster<'_>) -> Option<Vec<NetworkPolicyPeer>> {
+    let policy = &cluster.spec.network_policy;
+    if policy.client_pod_labels.is_empty() && policy.client_namespaces.is_empty() {
+        return None;
+    }
+
+    // The API server drops an empty `matchLabels`, which would look like drift.
+    let clients = LabelSelector {
+        match_labels: non_empty(&policy.client_pod_labels),
+        match_expressions: None,
+    };
+    let clients_in = |namespace: NetworkPolicyPeer| NetworkPolicyPeer {
+        pod_selector: Some(clients.clone()),
+        ..namespace
+    };
     let mut from = vec![
-        pods_with(non_empty(&cluster.spec.network_policy.client_pod_labels)?),
+        clients_in(NetworkPolicyPeer::default()),
         // Backup Jobs and archivers.
         pods_with(string_map([(names::MANAGED_BY_LABEL, names::MANAGED_BY)])),
     ];
-    let operator_namespace = &cluster.platform.operator_namespace;
-    if !operator_namespace.is_empty() {
-        let operator =
-            label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
-        from.push(NetworkPolicyPeer {
-            pod_selector: Some(operator),
-            ..pods_in_namespace(operator_namespace)
-        });
-    }
+    from.extend(operator_pods(cluster));
+    from.extend(policy.client_namespaces.iter().map(|name| clients_in(pods_in_namespace(name))));
     Some(from)
+}
+
+/// The operator's Pods. `None` if it runs outside Kubernetes.
+fn operator_pods(cluster: &Cluster<'_>) -> Option<NetworkPolicyPeer> {
+    let namespace = non_empty(&cluster.platform.operator_namespace)?;
+    let operator = label_selector(string_map([("app.kubernetes.io/name", "metastore-operator")]));
+    Some(NetworkPolicyPeer { pod_selector: Some(operator), ..pods_in_namespace(&namespace) })
 }
 
 /// Subject alternative names for the server certificate.
 pub fn server_alt_names(cluster: &Cluster<'_>) -> Vec<String> {
-    let mut alt_names = vec!["localhost".to_owned()];
-    for service in [cluster.name.to_owned(), names::read_service(cluster.name)] {
-        alt_names.push(service.clone());
-        alt_names.extend(qualified_names(cluster, &service));
-    }
+    let mut alt_names = vec!["localhost".to_owned(), cluster.name.to_owned()];
+    alt_names.extend(qualified_names(cluster, cluster.name));
     alt_names.extend(peer_alt_names(cluster));
     alt_names.extend(cluster.spec.tls.client.alt_names.iter().cloned());
     alt_names
@@ -277,16 +300,17 @@ fn certificates(cluster: &Cluster<'_>) -> Vec<Value> {
         return Vec::new();
     };
     let secrets = cluster.tls_secrets();
+    let (duration, renew_before) = (tls.duration.go_notation(), tls.renew_before.go_notation());
     let certificate = |secret: &str, alt_names: Vec<String>, usages: &[&str]| {
         let is_address = |name: &String| name.parse::<IpAddr>().is_ok();
         let (ip_addresses, dns_names) = alt_names.into_iter().partition(is_address);
         let spec = CertificateSpec {
             secret_name: secret,
             common_name: secret,
-            duration: &tls.duration.0,
+            duration: &duration,
             // cert-manager requires `renewBefore` < `duration`, and defaults to a third of `duration`.
             renew_before: (tls.renew_before.parse() < tls.duration.parse())
-                .then_some(&tls.renew_before.0),
+                .then_some(&renew_before),
             private_key: PrivateKey { algorithm: "ECDSA", size: 256, rotation_policy: "Always" },
             usages,
             issuer_ref: &issuer.issuer_ref,

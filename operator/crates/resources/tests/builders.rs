@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::Pod;
-use metastore_operator_api::{ClusterSpec, DurationText, RestoreSource};
+use metastore_operator_api::{BackupStore, ClusterSpec, DurationText, RestoreSource};
 use metastore_operator_resources::{
     Capabilities, Cluster, JobBuilder, JobOwner, MemberStart, PlatformSettings, SeedRestore, claim,
     config_map, history_objects, history_secrets, initial_cluster_for_new_member, member_template,
@@ -39,6 +39,7 @@ fn test_cluster(spec: &ClusterSpec) -> Cluster<'_> {
         spec,
         smallest_volume_bytes: None,
         good_template: None,
+        history_store: None,
         platform: &PLATFORM,
     }
 }
@@ -48,7 +49,6 @@ fn secure_spec() -> ClusterSpec {
         "replicas": 3,
         "version": "1.2.4",
         "storage": {"size": "20Gi", "storageClassName": "fast"},
-        "resources": {"limits": {"memory": "2Gi"}},
         "config": {
             "quota": "8Gi",
             "compaction": {"mode": "Periodic", "retention": "1h"},
@@ -63,18 +63,19 @@ fn secure_spec() -> ClusterSpec {
         "auth": {"enabled": true},
         "image": {"pullSecrets": ["registry"]},
         "pods": {
-            "serviceAccountName": "identity",
+            "serviceAccount": {"name": "identity"},
+            "resources": {"limits": {"memory": "2Gi"}},
             "labels": {"team": "shop", "app.kubernetes.io/name": "another"},
             "annotations": {"mesh": "off"},
-        },
-        "jobs": {
-            "resources": {"limits": {"memory": "1Gi"}},
-            "nodeSelector": {"disk": "large"},
-            "tolerations": [{"key": "backups", "operator": "Exists"}],
-            "scratch": {"size": "40Gi", "storageClassName": "cheap"},
+            "overlay": {"metadata": {"annotations": {"a": "b"}}, "spec": {"priority": 7}},
+            "jobs": {
+                "resources": {"limits": {"memory": "1Gi"}},
+                "nodeSelector": {"disk": "large"},
+                "tolerations": [{"key": "backups", "operator": "Exists"}],
+                "scratch": {"size": "40Gi", "storageClassName": "cheap"},
+            },
         },
         "networkPolicy": {"enabled": true, "clientPodLabels": {"app": "shop"}},
-        "podOverlay": {"metadata": {"annotations": {"a": "b"}}, "spec": {"priority": 7}},
     }))
 }
 
@@ -87,7 +88,7 @@ fn pretty(value: &impl serde::Serialize) -> String {
 }
 
 fn running_member(cluster: &Cluster<'_>) -> Value {
-    to_json(stateful_set(cluster, "prod-abcde", "running", 1, None).unwrap())
+    to_json(stateful_set(cluster, "prod-abcde", "running", 1, None))
 }
 
 fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> String {
@@ -98,7 +99,7 @@ fn config_file(cluster: &Cluster<'_>, member: &str, start: &MemberStart) -> Stri
 fn default_member() {
     let spec = spec(json!({}));
     let cluster = &test_cluster(&spec);
-    let set = stateful_set(cluster, "prod-abcde", "joining", 1, None).unwrap();
+    let set = stateful_set(cluster, "prod-abcde", "joining", 1, None);
     let start = MemberStart::Join {
         token: "token".into(),
         members: vec![
@@ -116,8 +117,8 @@ fn custom_anti_affinity_is_merged_with_the_default_spread() {
     let preferred = json!({"weight": 1, "podAffinityTerm": {
         "topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "noisy"}},
     }});
-    let anti_affinity = |scheduling: Value| {
-        let spec = spec(json!({"scheduling": scheduling}));
+    let anti_affinity = |pods: Value| {
+        let spec = spec(json!({"pods": pods}));
         let set = running_member(&test_cluster(&spec));
         let pod = set["spec"]["template"]["spec"].clone();
         let terms =
@@ -154,7 +155,7 @@ fn member_with_all_options() {
         is_latest_or_empty: false,
     };
     let cluster = &test_cluster(&spec);
-    let set = stateful_set(cluster, "prod-abcde", "bootstrapping", 1, Some(&restore)).unwrap();
+    let set = stateful_set(cluster, "prod-abcde", "bootstrapping", 1, Some(&restore));
     let text =
         format!("{}\n{}", pretty(&set), config_file(cluster, "prod-abcde", &MemberStart::Run));
     insta::assert_snapshot!(text);
@@ -186,7 +187,7 @@ fn members_accept_plaintext_and_tls_during_peer_tls_migration() {
         let spec = spec(json!({"tls": {"peer": {"mode": mode}}}));
         let cluster = &test_cluster(&spec);
         let file = config_file(cluster, "a", &MemberStart::Run);
-        (file, template_hash(cluster).unwrap())
+        (file, template_hash(cluster))
     };
     let (allowed, preferred) = (with_mode("Allowed"), with_mode("Preferred"));
     assert_eq!(allowed.1, preferred.1);
@@ -223,9 +224,9 @@ fn backup_jobs() {
         JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
     let artifact = source(store, "data/prod/1/first.db.zst");
     let jobs = [
-        builder.backup("first-backup", &artifact, cluster, "prod-abcde"),
-        builder.verify("first-verify", &artifact),
-        builder.delete("first-delete", &artifact),
+        builder.backup("first-backup", &artifact, cluster, "prod-abcde", json!({})),
+        builder.for_artifact("first-verify", "verify", &artifact),
+        builder.for_artifact("first-delete", "delete", &artifact),
     ];
     let text = jobs.each_ref().map(pretty).join("\n");
     insta::assert_snapshot!(text);
@@ -241,26 +242,29 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         min_revision: 0,
         is_latest_or_empty: false,
     };
-    let overlay = json!({"podOverlay": {"spec": {"initContainers": [{"name": "own"}]}}});
+    let overlay = json!({"pods": {"overlay": {"spec": {"initContainers": [{"name": "own"}]}}}});
     let with_overlay = spec(overlay);
-    let set = to_json(
-        stateful_set(&test_cluster(&with_overlay), "a", "bootstrapping", 1, Some(&restore))
-            .unwrap(),
-    );
+    let set = to_json(stateful_set(
+        &test_cluster(&with_overlay),
+        "a",
+        "bootstrapping",
+        1,
+        Some(&restore),
+    ));
     let containers = &set["spec"]["template"]["spec"]["initContainers"];
     assert_eq!([&containers[0]["name"], &containers[1]["name"]], ["own", "restore"]);
-    let with_resources = json!({"resources": {"limits": {"memory": "2Gi"}}});
+    let with_resources = json!({"pods": {"resources": {"limits": {"memory": "2Gi"}}}});
     for spec in [spec(json!({})), spec(with_resources), secure_spec()] {
         let cluster = &test_cluster(&spec);
         let owner =
             JobOwner { kind: "MetaStoreTask", name: "back", uid: "2222", namespace: "data" };
         let builder =
             JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: cluster.platform };
-        let set = to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore)).unwrap());
+        let set = to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore)));
         let [member, backup, test_restore] = [
             set,
-            to_json(builder.backup("b", &restore.source, cluster, "a")),
-            to_json(builder.verify("test-restore", &restore.source)),
+            to_json(builder.backup("b", &restore.source, cluster, "a", json!({}))),
+            to_json(builder.for_artifact("a", "test-restore", &restore.source)),
         ]
         .map(|object| object["spec"]["template"].clone());
         let scratch = |pod: &Value| {
@@ -284,7 +288,7 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
         let has_resources = |container: &Value| container["resources"].is_object();
         let containers = ["containers", "initContainers"].map(|kind| &member["spec"][kind][0]);
         assert!(
-            spec.resources.is_none() || containers.into_iter().all(has_resources),
+            containers.into_iter().all(has_resources),
             "a ResourceQuota would reject the Pod: {member}"
         );
     }
@@ -293,18 +297,20 @@ fn restore_pod_matches_the_backup_and_verify_jobs() {
 /// A node often has room for one member, but not for a second Pod of that size.
 #[test]
 fn jobs_inherit_member_resource_limits_but_not_requests() {
-    let resources = |value: Value| json!(test_cluster(&spec(value)).job_pod_settings().resources);
+    let resources = |pods: Value| {
+        json!(test_cluster(&spec(json!({"pods": pods}))).job_pod_settings().resources)
+    };
     let member = json!({"requests": {"cpu": "4", "memory": "16Gi"}, "limits": {"memory": "16Gi"}});
     let small = json!({"requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "16Gi"}});
     assert_eq!(resources(json!({"resources": member})), small);
     let custom = json!({"requests": {"memory": "1Gi"}});
     let spec = json!({"resources": member, "jobs": {"resources": custom}});
     assert_eq!(resources(spec), custom);
-    assert_eq!(resources(json!({})), Value::Null);
+    assert_eq!(resources(json!({})), json!({"requests": small["requests"]}));
 }
 
 #[test]
-fn client_services_are_created_only_after_bootstrap() {
+fn client_service_is_created_only_after_bootstrap() {
     let spec = spec(json!({}));
     let names = |is_bootstrapped| {
         let objects =
@@ -325,7 +331,7 @@ fn client_services_are_created_only_after_bootstrap() {
             "NetworkPolicy/prod"
         ]
     );
-    assert_eq!(names(true).len(), 6);
+    assert_eq!(names(true).len(), 5);
 }
 
 #[test]
@@ -398,7 +404,7 @@ fn certificates_omit_a_renewal_period_that_cert_manager_rejects() {
 #[test]
 fn template_hash_changes_only_when_members_must_restart() {
     let base = spec(json!({}));
-    let hash = |spec: &ClusterSpec| template_hash(&test_cluster(spec)).unwrap();
+    let hash = |spec: &ClusterSpec| template_hash(&test_cluster(spec));
     let mut other = base.clone();
     other.replicas = 5;
     other.paused = true;
@@ -408,8 +414,8 @@ fn template_hash_changes_only_when_members_must_restart() {
         json!({"config": {"logLevel": "debug"}}),
         json!({"config": {"heartbeatInterval": "200ms"}}),
         json!({"version": "1.2.9"}),
-        json!({"resources": {"limits": {"memory": "1Gi"}}}),
-        json!({"podOverlay": {"spec": {"priority": 1}}}),
+        json!({"pods": {"resources": {"limits": {"memory": "1Gi"}}}}),
+        json!({"pods": {"overlay": {"spec": {"priority": 1}}}}),
     ] {
         assert_ne!(hash(&base), hash(&spec(change.clone())), "{change}");
     }
@@ -421,11 +427,11 @@ fn memory_budget_defaults_to_the_container_limit() {
     let overlay = |name| json!({"spec": {"containers": [{"name": name, "resources": {"limits": {"memory": "2Ki"}}}]}});
     for (desired, budget) in [
         (json!({}), None),
-        (json!({"resources": resources}), Some("1024")),
-        (json!({"resources": resources, "podOverlay": overlay("sidecar")}), Some("1024")),
-        (json!({"resources": resources, "podOverlay": overlay("metastore")}), Some("2048")),
+        (json!({"pods": {"resources": resources}}), Some("1024")),
+        (json!({"pods": {"resources": resources, "overlay": overlay("sidecar")}}), Some("1024")),
+        (json!({"pods": {"resources": resources, "overlay": overlay("metastore")}}), Some("2048")),
         (
-            json!({"resources": resources, "config": {"extraConfig": {"memory-budget-bytes": "7"}}}),
+            json!({"pods": {"resources": resources}, "config": {"extraConfig": {"memory-budget-bytes": "7"}}}),
             Some("7"),
         ),
     ] {
@@ -466,10 +472,10 @@ fn members_can_be_rendered_from_a_recorded_template() {
     let render = |cluster: &Cluster<'_>| {
         let set = running_member(cluster);
         let map = config_map(cluster, "prod-abcde", &MemberStart::Run);
-        (template_hash(cluster).unwrap(), set, map)
+        (template_hash(cluster), set, map)
     };
     let cluster = &test_cluster(&spec);
-    let (recorded_template, before) = (member_template(cluster).unwrap(), render(cluster));
+    let (recorded_template, before) = (member_template(cluster), render(cluster));
     let upgraded_platform = PlatformSettings {
         server_repository: "nowhere/metastore".into(),
         assigns_user_ids: true,
@@ -499,13 +505,6 @@ fn a_mirror_admits_anonymous_clients_only_on_request_or_while_peer_tls_is_turned
 }
 
 #[test]
-fn invalid_overlay_is_rejected_with_a_message() {
-    let spec = spec(json!({"podOverlay": {"spec": {"containers": "many"}}}));
-    let error = template_hash(&test_cluster(&spec)).unwrap_err();
-    assert!(error.to_string().contains("podOverlay"), "{error}");
-}
-
-#[test]
 fn initial_cluster_round_trips_through_the_config_file() {
     let members = vec![
         ("a".to_owned(), "http://a:2380".to_owned()),
@@ -517,18 +516,30 @@ fn initial_cluster_round_trips_through_the_config_file() {
     assert_eq!(initial_cluster_for_new_member(&file), members);
 }
 
-fn with_history(mut spec: ClusterSpec, store: Value) -> ClusterSpec {
-    spec.history = serde_json::from_value(json!({"store": store, "replicas": 2})).unwrap();
+fn with_history(mut spec: ClusterSpec) -> ClusterSpec {
+    let history = json!({"storeRef": {"name": "s"}, "replicas": 2});
+    spec.history = serde_json::from_value(history).unwrap();
     spec
+}
+
+fn store(value: Value) -> BackupStore {
+    serde_json::from_value(value).unwrap()
+}
+
+/// A cluster whose history's backup store exists.
+fn archiving_cluster(spec: &ClusterSpec) -> Cluster<'_> {
+    static STORE: LazyLock<BackupStore> = LazyLock::new(|| store(json!({"gcs": {"bucket": "b"}})));
+    Cluster { history_store: spec.history.as_ref().map(|_| &*STORE), ..test_cluster(spec) }
 }
 
 #[test]
 fn archiver_manifests() {
     let s3 = json!({"bucket": "b", "prefix": "p/", "endpoint": "http://s3", "credentialsSecretRef": {"name": "keys"}});
-    let spec = with_history(secure_spec(), json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
-    let cluster = &test_cluster(&spec);
+    let spec = with_history(secure_spec());
+    let store = store(json!({"s3": s3, "encryptionKeyRef": {"name": "age"}}));
+    let cluster = &Cluster { history_store: Some(&store), ..test_cluster(&spec) };
     let objects = history_objects(cluster, true, "hash");
-    let secrets = history_secrets(cluster, spec.history.as_ref().unwrap());
+    let secrets = history_secrets(cluster, &store);
     assert_eq!(secrets, ["prod-client-tls", "prod-operator", "keys", "age"]);
     let text = pretty(&json!(objects));
     insta::assert_snapshot!(text);
@@ -542,22 +553,24 @@ fn archiver_cache_size_comes_from_the_spec_or_the_memory_limit() {
         ("4Gi", None, None),
         ("4Gi", Some("1Gi"), Some("--cache-bytes=1073741824")),
     ] {
-        let history = json!({"store": {"gcs": {"bucket": "b"}}, "cacheSize": size});
-        let spec = spec(json!({"resources": {"limits": {"memory": limit}}, "history": history}));
-        let text = history_objects(&test_cluster(&spec), false, "")[0].to_string();
+        let history = json!({"storeRef": {"name": "s"}, "cacheSize": size});
+        let spec =
+            spec(json!({"pods": {"resources": {"limits": {"memory": limit}}}, "history": history}));
+        let text = history_objects(&archiving_cluster(&spec), false, "")[0].to_string();
         assert_eq!(text.split('"').find(|word| word.starts_with("--cache-bytes")), flag);
     }
 }
 
 #[test]
 fn each_store_type_maps_to_an_archive_location() {
-    for (store, location) in [
+    for (settings, location) in [
         (json!({"gcs": {"bucket": "b"}}), "gs://b"),
         (json!({"azure": {"account": "a", "container": "c", "prefix": "/p/q"}}), "az://c/p/q"),
         (json!({"pvc": {"claimName": "c", "prefix": "p"}}), "/backups/p"),
     ] {
-        let spec = with_history(spec(json!({})), store);
-        let text = history_objects(&test_cluster(&spec), false, "")[0].to_string();
+        let (spec, store) = (with_history(spec(json!({}))), store(settings));
+        let cluster = Cluster { history_store: Some(&store), ..test_cluster(&spec) };
+        let text = history_objects(&cluster, false, "")[0].to_string();
         assert!(text.contains(&format!("\"--to={location}/data/prod/history\"")), "{text}");
     }
 }
@@ -565,15 +578,15 @@ fn each_store_type_maps_to_an_archive_location() {
 #[test]
 fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
     let without_history = spec(json!({"hibernated": true}));
-    let history_enabled = with_history(without_history.clone(), json!({"gcs": {"bucket": "b"}}));
+    let history_enabled = with_history(without_history.clone());
     assert_eq!(
-        template_hash(&test_cluster(&history_enabled)).unwrap(),
-        template_hash(&test_cluster(&without_history)).unwrap()
+        template_hash(&test_cluster(&history_enabled)),
+        template_hash(&test_cluster(&without_history))
     );
-    let objects = history_objects(&test_cluster(&history_enabled), false, "");
+    let objects = history_objects(&archiving_cluster(&history_enabled), false, "");
     assert_eq!(objects[0]["spec"]["replicas"], 0);
     for (spec, expected) in [(history_enabled, 0), (without_history, objects.len())] {
-        let cluster = &test_cluster(&spec);
+        let cluster = &archiving_cluster(&spec);
         let obsolete = obsolete_objects(
             cluster,
             &history_objects(cluster, false, ""),
@@ -588,11 +601,10 @@ fn archiver_lifecycle_follows_the_spec_without_member_restarts() {
 #[test]
 fn metrics_port_is_open_unless_the_spec_restricts_it() {
     let sources = |policy: Value, port: u16| {
-        let spec =
-            with_history(spec(json!({"networkPolicy": policy})), json!({"gcs": {"bucket": "b"}}));
+        let spec = with_history(spec(json!({"networkPolicy": policy})));
         let mut objects =
             shared_objects(&test_cluster(&spec), Some(2), true, Capabilities::default());
-        objects.extend(history_objects(&test_cluster(&spec), false, ""));
+        objects.extend(history_objects(&archiving_cluster(&spec), false, ""));
         let policies = objects.iter().filter(|object| object["kind"] == "NetworkPolicy");
         let rules = policies.flat_map(|policy| policy["spec"]["ingress"].as_array().unwrap());
         let rules = rules.filter(|rule| rule["ports"][0]["port"] == port);
@@ -605,14 +617,19 @@ fn metrics_port_is_open_unless_the_spec_restricts_it() {
     };
     let prometheus = json!({"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}});
     assert!(!clients.contains(&prometheus));
-    let expected = Some([&clients[..], &[prometheus]].concat());
-    assert_eq!(sources(policy, 2381), [expected.clone(), expected]);
+
+    let operator = clients.last().unwrap().clone();
+    assert!(operator.to_string().contains("metastore-system"), "{operator}");
+    let expected = Some(vec![prometheus, operator]);
+    for policy in [policy, json!({"metricsNamespaces": ["monitoring"]})] {
+        assert_eq!(sources(policy, 2381), [expected.clone(), expected.clone()]);
+    }
 }
 
 #[test]
 fn pod_monitors_have_the_expected_job_names_and_labels() {
     let spec = spec(json!({"monitoring": {"labels": {"team": "shop"}}}));
-    let spec = with_history(spec, json!({"gcs": {"bucket": "b"}}));
+    let spec = with_history(spec);
     let pod_monitor_labels = string_map([("release", "stack"), ("team", "platform")]);
     let platform = PlatformSettings { pod_monitor_labels, ..platform() };
     let cluster = Cluster { name: "etcd", platform: &platform, ..test_cluster(&spec) };
@@ -624,4 +641,84 @@ fn pod_monitors_have_the_expected_job_names_and_labels() {
         &monitor["spec"]["podMetricsEndpoints"][0]["relabelings"][0]["replacement"]
     });
     assert_eq!(jobs.collect::<Vec<_>>(), ["metastore-etcd/data/etcd", "metastore-archiver"]);
+}
+
+fn environment(pod: &Value) -> Value {
+    let variables = pod["containers"][0]["env"].as_array().into_iter().flatten();
+    variables.map(|it| (it["name"].as_str().unwrap(), it["value"].clone())).collect()
+}
+
+#[test]
+fn only_pods_that_use_a_bucket_get_the_proxy_and_the_private_ca() {
+    let proxy_environment = string_map([("HTTPS_PROXY", "http://proxy"), ("NO_PROXY", "internal")]);
+    let platform = PlatformSettings { proxy_environment, ..platform() };
+    let spec = with_history(spec(json!({})));
+    let bucket = json!({"s3": {"bucket": "b", "caSecretRef": {"name": "company-ca"}}});
+
+    for (settings, is_bucket) in [(bucket, true), (json!({"pvc": {"claimName": "b"}}), false)] {
+        let source = source(settings, "a");
+        let cluster = &Cluster {
+            platform: &platform,
+            history_store: Some(&source.store),
+            ..test_cluster(&spec)
+        };
+        let owner = JobOwner { kind: "MetaStoreBackup", name: "b", uid: "2", namespace: "data" };
+        let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform: &platform };
+        let pod = |object: Value| object["spec"]["template"]["spec"].clone();
+        assert_eq!(environment(&pod(running_member(cluster)))["HTTPS_PROXY"], Value::Null);
+
+        let restore = SeedRestore {
+            source: source.clone(),
+            bump_revision: 0,
+            min_revision: 0,
+            is_latest_or_empty: false,
+        };
+        let mut seed = pod(to_json(stateful_set(cluster, "a", "bootstrapping", 1, Some(&restore))));
+        seed["containers"] = seed["initContainers"].take();
+        let job = pod(to_json(builder.backup("b", &source, cluster, "a", json!({}))));
+        let archiver = pod(history_objects(cluster, false, "").remove(0));
+
+        for pod in [seed, job, archiver] {
+            let environment = environment(&pod);
+            let actual =
+                ["HTTPS_PROXY", "NO_PROXY", "AWS_CA_BUNDLE"].map(|name| environment[name].as_str());
+            let expected = [
+                "http://proxy",
+                "internal,.svc,.svc.cluster.local",
+                "/etc/metastore/backup-ca/ca.crt",
+            ];
+            assert_eq!(actual, expected.map(|value| is_bucket.then_some(value)));
+            assert_eq!(pod["volumes"].to_string().contains("company-ca"), is_bucket);
+        }
+    }
+}
+
+#[test]
+fn client_namespaces_admit_only_the_labelled_pods() {
+    let policy = json!({"clientNamespaces": ["shop"], "clientPodLabels": {"app": "a"}});
+    let spec = spec(json!({"networkPolicy": policy}));
+    let objects = shared_objects(&test_cluster(&spec), None, true, Capabilities::default());
+    let policy = objects.iter().find(|object| object["kind"] == "NetworkPolicy").unwrap();
+
+    let rule = &policy["spec"]["ingress"][1];
+    assert_eq!(rule["ports"], json!([{"port": 2379, "protocol": "TCP"}]));
+    let shop = json!({
+        "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "shop"}},
+        "podSelector": {"matchLabels": {"app": "a"}},
+    });
+    assert_eq!(rule["from"].as_array().unwrap().last(), Some(&shop));
+}
+
+/// Neither the server nor cert-manager knows days.
+#[test]
+fn days_are_rendered_as_hours() {
+    let mut spec = secure_spec();
+    (spec.config.compaction.retention, spec.tls.duration) = ("2d".into(), "90d".into());
+    let cluster = &test_cluster(&spec);
+    assert!(config_file(cluster, "a", &MemberStart::Run).contains(r#"retention: "48h""#));
+
+    let capabilities = Capabilities { cert_manager: true, prometheus: false };
+    let objects = shared_objects(cluster, None, true, capabilities);
+    let certificate = objects.iter().find(|object| object["kind"] == "Certificate");
+    assert_eq!(certificate.unwrap()["spec"]["duration"], "2160h");
 }

@@ -10,7 +10,8 @@ use super::*;
 async fn cluster_with_history() -> Harness {
     let harness = three_member_cluster().await;
     let s3 = json!({"bucket": "b", "credentialsSecretRef": {"name": "keys"}});
-    harness.spec()["history"] = json!({"store": {"s3": s3}});
+    harness.insert("metastorebackupstores/s3", store_object("s3", &json!({"s3": s3})));
+    harness.spec()["history"] = json!({"storeRef": {"name": "s3"}});
     harness.settle().await;
     harness
 }
@@ -122,7 +123,7 @@ async fn operator_crashing_after_each_write_creates_one_undo_job() {
 }
 
 /// Gives the object a new UID and resets its status, as restoring its namespace with Velero would. Deletes all Jobs.
-fn recreate(harness: &Harness, path: &str) -> Value {
+pub(super) fn recreate(harness: &Harness, path: &str) -> Value {
     let mut world = harness.world();
     world.objects.retain(|path, _| !path.starts_with("jobs/"));
     let object = world.object_mut(path);
@@ -155,6 +156,29 @@ async fn restored_or_reapplied_task_does_not_run_again() {
     }
 }
 
+/// The task was deleted while it ran, so its outcome is unknown.
+#[tokio::test]
+async fn recreated_unfinished_task_is_stalled() {
+    let harness = cluster_with_undo_plan().await;
+    add_task(&mut harness.world(), "t", json!({"undo": {"target": "key=a"}}));
+    harness.pass().await;
+    assert_eq!(harness.get("metastoretasks/t")["status"]["phase"], "Running");
+
+    let task = serde_json::from_value(recreate(&harness, "metastoretasks/t")).unwrap();
+    reconcile_task_once(&task, &harness.context).await.unwrap();
+    assert_eq!(condition(&harness.get("metastoretasks/t"), "Stalled"), "True AlreadyStarted");
+}
+
+#[tokio::test]
+async fn archiver_keeps_running_while_its_store_is_missing() {
+    let harness = cluster_with_history().await;
+    let before = harness.get("deployments/c-history");
+    harness.world().objects.remove("metastorebackupstores/s3");
+    harness.settle().await;
+    assert!(before.is_object() && harness.get("deployments/c-history") == before);
+    assert_eq!(harness.condition("BackupHealthy"), "False StoreNotFound");
+}
+
 #[tokio::test]
 async fn recreated_failed_task_is_stalled() {
     // The task fails because its undo Job leaves no termination message.
@@ -174,10 +198,10 @@ async fn recreated_failed_task_is_stalled() {
 #[tokio::test]
 async fn recreated_backup_keeps_its_artifact_only_if_namespace_and_name_match() {
     let harness = three_member_cluster().await;
-    for (artifact, phase) in [
-        ("n/c/7777/b-1.db", "Succeeded"),
-        ("other/c/7777/b-1.db", "Rejected"),
-        ("n/c/7777/b-old-1.db", "Running"),
+    for (artifact, phase, job) in [
+        ("n/c/7777/b-1.db", "Succeeded", Some("jobs/b-check")),
+        ("other/c/7777/b-1.db", "Rejected", None),
+        ("n/c/7777/b-old-1.db", "Running", Some("jobs/b-backup")),
     ] {
         let mut backup = backup_object("b", "c");
         backup["metadata"]["uid"] = json!("1");
@@ -191,6 +215,6 @@ async fn recreated_backup_keeps_its_artifact_only_if_namespace_and_name_match() 
         let status = &harness.get("metastorebackups/b")["status"];
         assert_eq!(status["phase"], phase);
         assert_eq!(status["artifact"] == artifact, phase == "Succeeded");
-        assert_eq!(harness.paths("jobs").is_empty(), phase != "Running");
+        assert_eq!(harness.paths("jobs"), Vec::from_iter(job));
     }
 }

@@ -162,7 +162,7 @@ pub(super) fn add_restore_task(world: &mut World) {
     world.state.restores += 1;
     let task = json!({"restoreInPlace": {
         "acceptDataLoss": "7777",
-        "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/1/a.db"},
+        "source": {"storeRef": {"name": "backups"}, "artifact": "n/c/1/a.db"},
     }});
     add_task(world, "f", task);
     world.object_mut("metastoretasks/f")["metadata"]["uid"] = json!("01234567-8");
@@ -417,10 +417,10 @@ async fn long_running_call_is_sent_once_and_polled() {
 #[tokio::test]
 async fn api_errors_are_reported_in_the_status_until_they_clear() {
     let harness = three_member_cluster().await;
-    let progressing = || {
+    let reconciling = || {
         let status = &harness.status();
         let conditions = status["conditions"].as_array().unwrap();
-        let found = conditions.iter().find(|condition| condition["type"] == "Progressing");
+        let found = conditions.iter().find(|condition| condition["type"] == "Reconciling");
         found.unwrap().clone()
     };
     let state = harness.world().state.clone();
@@ -434,7 +434,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
         for _ in 0..5 {
             assert!(harness.try_pass().await.unwrap().is_err());
         }
-        let condition = progressing();
+        let condition = reconciling();
         assert_eq!(condition["reason"], reason, "{condition}");
         let message = condition["message"].as_str().unwrap();
         assert!(message.contains(expected), "{message}");
@@ -444,7 +444,7 @@ async fn api_errors_are_reported_in_the_status_until_they_clear() {
     let is_updated =
         |world: &World| condition_is(world, "AllMembersUpdated", "True") && has_voters(world, 3);
     converge(&harness, "the API server recovers", is_updated).await;
-    assert_eq!(progressing()["reason"], "Idle");
+    assert_eq!(reconciling()["status"], "False");
 }
 
 #[tokio::test]
@@ -470,13 +470,13 @@ async fn storage_repair_is_observed_via_peers_and_reported_once() {
 #[tokio::test]
 async fn recreating_a_cluster_resets_backoff() {
     let harness = three_member_cluster().await;
-    harness.world().objects.remove("services/c-read");
+    harness.world().objects.remove("services/c");
     harness.server.faults.lock().always_reject = Some(("PATCH", "/services/", 403));
     assert!(harness.try_pass().await.unwrap().is_err());
     harness.server.faults.lock().always_reject = None;
     harness.pass().await;
-    assert!(harness.get("services/c-read").is_null(), "the retry is delayed by backoff");
+    assert!(harness.get("services/c").is_null(), "the retry is delayed by backoff");
     harness.world().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.pass().await;
-    assert!(!harness.get("services/c-read").is_null());
+    assert!(!harness.get("services/c").is_null());
 }

@@ -419,6 +419,8 @@ impl World {
             storage_version: "3.7.0".into(),
             db_size: self.state.db_sizes.get(&id).copied().unwrap_or(0),
             db_size_in_use: DB_IN_USE,
+            quota_used_bytes: DB_IN_USE,
+            db_size_quota: QUOTA,
             leader: self.state.leader,
             raft_index: 100,
             raft_applied_index: 100,

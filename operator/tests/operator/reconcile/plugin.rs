@@ -25,16 +25,7 @@ pub(super) async fn plugin_with_input(
 
 async fn run_plugin(harness: &Harness, arguments: &[&str], input: &str) -> std::process::Output {
     let dir = tempfile::tempdir().unwrap();
-    let config = dir.path().join("config");
-    let text = json!({
-        "apiVersion": "v1",
-        "kind": "Config",
-        "current-context": "a",
-        "contexts": [{"name": "a", "context": {"cluster": "a", "user": "a", "namespace": "n"}}],
-        "clusters": [{"name": "a", "cluster": {"server": harness.url}}],
-        "users": [{"name": "a", "user": {}}],
-    });
-    std::fs::write(&config, text.to_string()).unwrap();
+    let config = harness.write_kubeconfig(dir.path());
     let file = dir.path().join("input");
     std::fs::write(&file, input).unwrap();
     let child = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
@@ -145,4 +136,30 @@ fn plugin_forwards_connection_flags_and_rejects_unknown_commands() {
         run("--version").unwrap(),
         format!("kubectl-metastore {}\n", env!("CARGO_PKG_VERSION"))
     );
+}
+
+#[tokio::test]
+async fn plugin_works_with_a_proxy_in_its_environment() {
+    let harness = Harness::new(Server::default()).await;
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_kubectl-metastore"))
+        .arg("status")
+        .env("KUBECONFIG", harness.write_kubeconfig(dir.path()))
+        .envs([("HTTPS_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", "127.0.0.1")])
+        .output();
+    let output = output.await.unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// The defaults have no client TLS and no authentication, so they would expose the data.
+#[tokio::test]
+async fn restore_of_a_deleted_cluster_does_not_guess_its_settings() {
+    let harness = Harness::new(Server::default()).await;
+    harness.insert("metastorebackups/b", backup_object("b", "deleted"));
+    let output = run_plugin(&harness, &["restore", "b", "--to", "new"], "").await;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("--spec"), "{output:?}");
+    assert!(harness.get("metastoreclusters/new").is_null());
+
+    plugin(&harness, &["restore", "b", "--to", "new", "--spec", r#"{"replicas": 1}"#]).await;
+    assert_eq!(harness.get("metastoreclusters/new")["spec"]["replicas"], 1);
 }

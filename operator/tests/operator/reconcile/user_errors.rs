@@ -470,7 +470,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     harness.spec()["recovery"]["memberReplacement"]["unhealthyAfter"] = json!("0s");
     harness.settle().await;
     harness.spec()["image"]["repository"] = json!("nowhere");
-    harness.spec()["resources"] = json!({"limits": {"memory": "30Gi"}});
+    harness.spec()["pods"]["resources"] = json!({"limits": {"memory": "30Gi"}});
     converge(&harness, "a missing image, and a memory limit above the namespace quota", |world| {
         let status = &world.object("metastoreclusters/c")["status"];
         status["conditions"][0]["reason"] == "RolledBack" && status["ready"] == "3/3"
@@ -487,7 +487,7 @@ async fn backup_and_restore_work_while_the_spec_is_rolled_back() {
     reconcile_backup_once(&backup, &harness.context).await.unwrap();
     let container = &harness.get("jobs/b-backup")["spec"]["template"]["spec"]["containers"][0];
     assert_eq!(container["name"], "agent");
-    assert_eq!(container["resources"], Value::Null);
+    assert_eq!(container["resources"]["limits"], Value::Null);
 
     // Do not bump the generation, or the operator would retry the bad spec.
     add_restore_task(&mut harness.world());
@@ -536,7 +536,7 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
         "metadata": {"name": "nightly", "namespace": "n", "uid": "s"},
         "spec": {
             "clusterRef": {"name": "lost"}, "schedule": "0 3 * * *", "retention": {"keepLast": 1},
-            "store": {"pvc": {"claimName": "backups"}},
+            "storeRef": {"name": "backups"},
         },
     });
     for (name, finished_at) in [("old", "2026-01-01T03:00:00Z"), ("new", "2026-01-02T03:00:00Z")] {
@@ -545,6 +545,8 @@ async fn backup_is_retained_until_the_new_cluster_has_bootstrapped_from_it() {
             "lastTransitionTime": finished_at,
         });
         let mut backup = backup_object(name, "lost");
+        backup["metadata"]["labels"] = json!({(names::SCHEDULE_LABEL): "nightly"});
+        backup["spec"]["verify"] = json!(false);
         backup["status"] =
             json!({"phase": "Succeeded", "finishedAt": finished_at, "conditions": [complete]});
         harness.insert(&format!("metastorebackups/{name}"), backup);
@@ -637,8 +639,9 @@ async fn quota_tracks_actual_volume_capacity() {
 #[tokio::test]
 async fn bootstrapping_from_a_backup_is_rejected_when_volumes_already_exist() {
     let harness = three_member_cluster().await;
+    harness.world().object_mut("metastoreclusters/c")["metadata"]["uid"] = json!("new");
     harness.spec()["bootstrap"] = json!({"restore": {
-        "source": {"store": {"pvc": {"claimName": "backups"}}, "artifact": "n/c/7/old.db"},
+        "source": {"storeRef": {"name": "backups"}, "artifact": "n/c/7/old.db"},
     }});
     harness.settle().await;
     let accepted = &harness.status()["conditions"][0];

@@ -157,3 +157,12 @@ async fn manually_created_user_is_left_alone() {
     fixture.sync().await;
     assert!(fixture.log_in("own").await.is_some());
 }
+
+#[tokio::test]
+async fn user_is_kept_while_its_object_cannot_be_decoded() {
+    let fixture = Fixture::new().await;
+    fixture.sync().await;
+    fixture.edit_object(USER, |user| user["spec"]["permissions"] = json!("all"));
+    fixture.sync().await;
+    assert!(fixture.log_in(&fixture.password()).await.is_some());
+}

@@ -44,6 +44,9 @@ fn undo_step(
         JobState::Missing if is_pending && is_overdue => {
             fail("the undo could not start within an hour, and has written nothing".into())
         }
+        JobState::Missing if is_pending && context.observed.history.missing_store.is_some() => {
+            fail("the archive's MetaStoreBackupStore does not exist; nothing was written".into())
+        }
         JobState::Missing if is_pending => {
             let has_quorum = context.health.has_quorum();
             let is_serving = has_quorum && context.observed.may_serve_clients(context.spec);
@@ -88,6 +91,7 @@ fn finish_step(undo: &UndoTask, report: &UndoStatus) -> TaskStep {
 pub(crate) fn verify_history(context: &Context<'_>) -> Option<Step> {
     let is_due =
         context.observed.history.test_restore == JobState::Missing && is_test_restore_due(context);
-    (is_due && context.health == ClusterHealth::Healthy && is_archive_current(context))
+    let has_store = context.observed.history.missing_store.is_none();
+    (is_due && has_store && context.health == ClusterHealth::Healthy && is_archive_current(context))
         .then(|| Step::act(Action::VerifyHistory, "test-restoring the history"))
 }

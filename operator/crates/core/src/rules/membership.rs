@@ -12,15 +12,17 @@ use crate::damage::damage;
 use crate::observation::{ListedMember, MemberObservation, MemberPhase, Observation};
 use crate::queries::{
     corruption_blocks_removal, desired_voters, entered_state_at, failure_reason, has_lost_volume,
-    initial_cluster_for_new_member, is_catching_up, is_claim_terminating, is_learner_stuck,
-    is_on_lost_node, is_pending_on_old_storage_class, is_replacement_counted,
+    has_other_storage_class, initial_cluster_for_new_member, is_catching_up, is_claim_terminating,
+    is_learner_stuck, is_on_lost_node, is_pending_on_old_storage_class, is_replacement_counted,
     is_under_replacement_limit, list_entry_by_name, may_remove, member_add_reason, peer_url,
     prefer_follower, should_delete_claims, slow_reason, transfer_leadership, voters,
     with_down_reason,
 };
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
-use crate::topology::{can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded};
+use crate::topology::{
+    can_rebalance, domains_with_quorum, has_spare_node, is_volume_stranded, voters_in_same_domains,
+};
 
 /// With the default `rebalanceAfter`, this caps the backoff between rebalancing attempts at a week.
 const MAX_REBALANCE_DOUBLINGS: u32 = 10;
@@ -332,7 +334,7 @@ pub(crate) fn rebalance(context: &Context<'_>) -> Option<Step> {
         let reset = Action::UpdateState(StateUpdate::Rebalance(None));
         return attempts.map(|_| Step::act(reset, "the members are spread again"));
     }
-    let delay = context.spec.scheduling.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
+    let delay = context.spec.pods.rebalance_after.parse().filter(|delay| !delay.is_zero())?;
     let mut previous = observed.previous_status.conditions.iter();
     let spread_condition = previous.find(|c| c.type_ == MEMBERS_SPREAD && c.status == "False")?;
     let is_due = context.has_elapsed(spread_condition.last_transition_time.0, delay)
@@ -387,15 +389,10 @@ pub(crate) fn replace_slow_voter(context: &Context<'_>) -> Option<Step> {
 /// new member is added first, so nothing is lost if the class cannot provision a volume.
 pub(crate) fn replace_for_storage_class(context: &Context<'_>) -> Option<Step> {
     let observed = context.observed;
-    let desired = context.spec.storage.storage_class_name.as_ref()?;
+
     let may_start = is_membership_stable(context)
         && is_window_open(&context.spec.maintenance.window, context.now);
-    let has_other_class = |member: &&MemberObservation| {
-        let claim = member.claim.as_ref();
-        let class = claim.and_then(|claim| claim.storage_class.as_ref());
-        class.is_some_and(|class| class != desired)
-    };
-    let candidates = observed.members.iter().filter(has_other_class);
+    let candidates = observed.members.iter().filter(|m| has_other_storage_class(context, m));
     let name = &prefer_follower(observed, candidates.filter(|_| may_start))?.name;
     let change = StateUpdate::SetMemberToReplace(Some(name.clone()));
     let why =
@@ -453,24 +450,21 @@ pub(crate) fn remove_surplus_voter(context: &Context<'_>) -> Option<Step> {
     Some(step.member_operation(reasons::SCALING_IN, name))
 }
 
-/// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one on the most
-/// crowded node, a follower, one with an outdated template.
+/// Picks the voter to remove. In order of preference: the one being replaced, an unhealthy one, one in the most
+/// crowded zone and node, a follower, one with an outdated template.
 fn surplus_voter<'a>(context: &Context<'a>) -> Option<&'a ListedMember> {
     let observed = context.observed;
     let leader = observed.leader_id();
     let member_to_replace = context.persisted.member_to_replace.as_deref();
-    let node = |member: &MemberObservation| member.pod.as_ref()?.node.clone();
+
     voters(observed).into_iter().min_by_key(|voter| {
         let member = observed_member(observed, voter);
         let name = listed_name(observed, voter);
-        let members_on_node = member.and_then(node).map_or(0, |node_name| {
-            let others = observed.members.iter().filter_map(node);
-            others.filter(|other| *other == node_name).count()
-        });
+
         (
             member_to_replace.is_none() || name != member_to_replace,
             is_healthy(observed, voter),
-            Reverse(members_on_node),
+            Reverse(member.map(|member| voters_in_same_domains(context, member))),
             Some(voter.id) == leader,
             member.is_none_or(|member| member.template_hash == observed.desired_template_hash),
             name.map(ToOwned::to_owned),

@@ -129,7 +129,7 @@ fn run_preflight_checks(context: &Context<'_>) -> Option<Step> {
     }
     let live_revisions = observed.responses().map(|response| response.revision);
     let status_revisions = observed.previous_status.members.iter().filter_map(|m| m.revision);
-    let backup_revision = observed.backups.last_complete.iter().map(|(_, revision, _)| *revision);
+    let backup_revision = [observed.backups.last_revision];
     let newest = live_revisions.chain(status_revisions).chain(backup_revision).max().unwrap_or(0);
     let change = StateUpdate::RestoreStarted(Box::new(RestoreRecord {
         task: task.name.clone(),
@@ -155,7 +155,7 @@ fn is_quorum_loss_persistent(context: &Context<'_>) -> bool {
     conditions.any(|condition| {
         let since = condition.last_transition_time.0;
         condition.type_ == conditions::AVAILABLE
-            && condition.status != "True"
+            && condition.status == "False"
             && context.has_elapsed(since, QUORUM_LOSS_TIMEOUT)
     })
 }

@@ -15,6 +15,7 @@ use crate::queries::{
     is_pod_current, prefer_follower, transfer_leadership, voters, with_down_reason,
 };
 use crate::quorum::stop_keeps_quorum;
+use crate::rules::storage::needs_higher_quota;
 use crate::schedule::is_window_open;
 use crate::step::{Context, Scope, Step};
 
@@ -50,7 +51,7 @@ pub(crate) fn restart_outdated_member(context: &Context<'_>) -> Option<Step> {
     // One-off recovery templates are replaced right away, before other members are added.
     let is_temporary = outdated().any(has_temporary_template);
     // A full store rejects writes, and raising the quota requires a restart, so ignore the maintenance window.
-    let is_full = observed.alarm(AlarmKind::Nospace).is_some();
+    let is_full = observed.alarm(AlarmKind::Nospace).is_some() || needs_higher_quota(observed);
     let may_restart =
         is_temporary || is_full || is_window_open(&context.spec.maintenance.window, context.now);
     if !may_restart || context.health != ClusterHealth::Healthy || !can_restart_one_member(observed)
@@ -130,6 +131,7 @@ pub(crate) fn record_good_spec(context: &Context<'_>) -> Option<Step> {
     let persisted = context.persisted;
     let is_recorded = persisted.good_spec.as_ref() == Some(&observed.serialized_spec)
         && persisted.good_template.as_ref() == Some(&observed.serialized_template)
+        && persisted.good_spec_uid == observed.uid
         && persisted.bad_template.is_none();
     if !is_good || is_recorded {
         return None;
@@ -159,7 +161,7 @@ pub(crate) fn roll_back_bad_template(context: &Context<'_>) -> Option<Step> {
     let previous = previous.filter(|bad| bad.matches_desired(observed));
     let change = StateUpdate::BadTemplate(BadTemplate {
         generation: observed.generation,
-        template_hash: observed.desired_template_hash.clone(),
+        template_hash: BadTemplate::hash(observed),
         first_failure: previous.map_or(context.now, |bad| bad.first_failure),
         last_failure: context.now,
         message: with_down_reason(

@@ -6,9 +6,12 @@ use metastore_operator_api::{JobPhase, names};
 use crate::action::{Action, StartMode, StateUpdate};
 use crate::classify::list_entry_of;
 use crate::observation::{MemberObservation, MemberPhase, Observation, TaskObservation};
-use crate::queries::{is_pending_on_old_storage_class, with_down_reason};
+use crate::queries::{
+    is_on_lost_node, is_pending_on_old_storage_class, should_delete_claims, with_down_reason,
+};
 use crate::rules::rollout::restart_failed_member;
 use crate::step::{Context, Scope, Step};
+use crate::topology::is_volume_stranded;
 
 /// Applies Services, disruption budgets, certificates and so on. Only the first member has to wait for them.
 pub(crate) fn apply_objects(context: &Context<'_>) -> Option<Step> {
@@ -40,6 +43,21 @@ pub(crate) fn bootstrap_cluster(context: &Context<'_>) -> Option<Step> {
     if persisted.cluster_id.is_some() {
         return None;
     }
+    // No client has reached a former seed, because the Service does not exist yet.
+    let is_former_seed = |member: &&MemberObservation| {
+        member.name != persisted.seed
+            && member.phase == MemberPhase::Bootstrapping
+            && !member.is_deleting
+    };
+    if let Some(former) = observed.members.iter().find(is_former_seed) {
+        let action = Action::DeleteMember {
+            name: former.name.clone(),
+            deletes_claim: should_delete_claims(context),
+        };
+        let step = Step::act(action, "the first member has been replaced");
+        return Some(step.member_operation(reasons::BOOTSTRAPPING, &persisted.seed));
+    }
+
     let step = match observed.member(&persisted.seed) {
         Some(seed) => start_seed(context, seed),
         None => Step::act(
@@ -174,6 +192,11 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
             "the first member is waiting for a volume whose storage class is no longer in the spec";
         return Step::act(action, why);
     }
+    if is_bootstrapping && has_lost_its_node(context, seed) {
+        let change = StateUpdate::ReplaceSeed(observed.next_member_name.clone());
+        let why = "the first member has lost its node before it served: replacing it";
+        return Step::update_state(change, why).degraded(reasons::NODE_LOST);
+    }
     if seed.desired_replicas == 0 && !context.spec.hibernated {
         Step::act(Action::scale(name, 1), "starting the first member")
     } else if seed.has_config_drift && is_bootstrapping {
@@ -190,6 +213,26 @@ fn start_seed(context: &Context<'_>, seed: &MemberObservation) -> Step {
         let why = with_down_reason(context, "the first member is not serving yet", seed);
         Step::hold(Scope::Cluster, why)
     }
+}
+
+/// Whether the seed is the only trace of the cluster, and cannot start where its Pod or volume is.
+fn has_lost_its_node(context: &Context<'_>, seed: &MemberObservation) -> bool {
+    let observed = context.observed;
+    let unscheduled_since =
+        seed.pod.as_ref().filter(|pod| pod.node.is_none()).and_then(|pod| pod.started_at);
+    let is_unscheduled = unscheduled_since
+        .is_some_and(|since| context.has_elapsed(since, context.unhealthy_after()));
+    let is_stranded = is_unscheduled && is_volume_stranded(observed, seed);
+
+    let policy = &context.spec.recovery.member_replacement;
+
+    // During an in-place restore the Service exists, so the seed may have acknowledged writes.
+    context.persisted.restore.is_none()
+        && policy.enabled
+        && policy.max_per_hour > 0
+        && observed.members.len() == 1
+        && observed.orphan_claims.is_empty()
+        && (is_on_lost_node(context, seed) || is_stranded)
 }
 
 /// Strips the prefix that marks a template as restoring a backup.

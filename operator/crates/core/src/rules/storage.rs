@@ -6,6 +6,7 @@ use metastore_operator_api::NospacePolicy;
 use metastore_operator_api::conditions::reasons;
 
 use crate::action::{Action, StateUpdate};
+use crate::capacity::{FULL_PERCENT, capacity};
 use crate::classify::ClusterHealth;
 use crate::observation::{AlarmKind, MemberObservation, Observation, ProbeResponse};
 use crate::queries::{is_pod_current, prefer_follower, voting_members};
@@ -18,8 +19,10 @@ const DEFRAGMENT_INTERVAL: Duration = Duration::from_secs(3600);
 const RECOMPACT_INTERVAL: Duration = Duration::from_secs(5);
 /// Quota usage at which the keyspace is compacted early, regardless of the configured retention.
 const COMPACT_AT_PERCENT: u64 = 80;
-/// Quota usage below which the alarm is disarmed.
-const DISARM_BELOW_PERCENT: u64 = 95;
+/// Quota usage at which the volumes grow, even if a compaction might still help.
+const GROW_AT_PERCENT: u64 = 90;
+/// Above [`COMPACT_AT_PERCENT`], a store is reconciled whenever its usage has risen by this much.
+const RECONCILE_STEP_PERCENT: i64 = 2;
 /// How much MVCC history an early compaction retains for watchers and paginated reads.
 const MIN_RETENTION: Duration = Duration::from_secs(30);
 /// Automatic expansion rounds up to whole mebibytes.
@@ -34,7 +37,7 @@ pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
             Ok(0) | Err(_) => observed.quota_bytes,
             Ok(reported) => reported.min(observed.quota_bytes),
         };
-        let used_bytes = u64::try_from(response.db_in_use_bytes).unwrap_or(0);
+        let used_bytes = u64::try_from(response.quota_used_bytes).unwrap_or(0);
         used_bytes.saturating_mul(100).checked_div(quota_bytes).unwrap_or(0)
     };
     voting_members(observed)
@@ -42,6 +45,24 @@ pub(crate) fn quota_used_percent(observed: &Observation) -> u64 {
         .map(percent)
         .max()
         .unwrap_or(0)
+}
+
+/// Whether the store is filling up, and members must restart to get the higher quota.
+pub(crate) fn needs_higher_quota(observed: &Observation) -> bool {
+    let is_raised =
+        capacity(observed).is_some_and(|it| it.quota_bytes.unsigned_abs() < observed.quota_bytes);
+    is_raised && quota_used_percent(observed) >= COMPACT_AT_PERCENT
+}
+
+/// Whether a member's status has changed so much since the last reconcile that the next one must not
+/// wait: an alarm was raised or cleared, or the store is filling up.
+pub fn needs_reconcile(before: &ProbeResponse, now: &ProbeResponse) -> bool {
+    let percent = |response: &ProbeResponse| {
+        let used = response.quota_used_bytes.saturating_mul(100);
+        used.checked_div(response.db_quota_bytes).unwrap_or(0)
+    };
+    let threshold = COMPACT_AT_PERCENT.cast_signed().max(percent(before) + RECONCILE_STEP_PERCENT);
+    before.alarms != now.alarms || percent(now) >= threshold
 }
 
 /// Returns the voters' newest revision, or `None` if the operator must not compact right now.
@@ -97,6 +118,19 @@ fn compaction_threshold(live_data_percent: u64) -> u64 {
     COMPACT_AT_PERCENT.max(live_data_percent.saturating_add((headroom / 2).max(1)))
 }
 
+/// Expands the volumes before writes stop: when a compaction has not brought the store below 80% of
+/// its quota, or when it reaches 90%.
+pub(crate) fn grow_before_quota(context: &Context<'_>) -> Option<Step> {
+    let observed = context.observed;
+    let used_percent = quota_used_percent(observed);
+    let live_percent = used_percent.min(context.persisted.live_data_percent);
+
+    // `handle_nospace_alarm` tries a compaction first.
+    let is_due = observed.alarm(AlarmKind::Nospace).is_none()
+        && (live_percent >= COMPACT_AT_PERCENT || used_percent >= GROW_AT_PERCENT);
+    expand_full_store(context).filter(|_| is_due)
+}
+
 /// Handles a NOSPACE alarm: compacts, then disarms the alarm if there is room, and otherwise expands the volumes. The
 /// quota counts data rather than file size, so no defragmentation is needed.
 pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
@@ -113,10 +147,7 @@ pub(crate) fn handle_nospace_alarm(context: &Context<'_>) -> Option<Step> {
     let Some(compacted_at) = persisted.reclaim_started_at else {
         return act(compact, "the store is full: compacting its history");
     };
-    // The size that a member reports can be up to twice the size that it checks against the quota. The disarm threshold
-    // is therefore relative to the peak usage reported when the alarm was raised.
-    let peak_usage_percent = persisted.peak_usage_percent.clamp(100, 200);
-    if quota_used_percent(observed) < peak_usage_percent * DISARM_BELOW_PERCENT / 100 {
+    if quota_used_percent(observed) < FULL_PERCENT {
         return act(Action::Disarm(*alarm), "the store is below its quota again");
     }
     // A full store accepts only deletions, so a newer revision means that keys were deleted.
@@ -160,7 +191,7 @@ fn expand_full_store(context: &Context<'_>) -> Option<Step> {
         return None;
     }
     let name = &voting_members(observed).next()?.name;
-    let why = "the store is full, and reclaiming space did not help: expanding its volumes";
+    let why = "the store is running out of space: expanding its volumes";
     Some(expand_volume(name, new_size, why))
 }
 

@@ -84,20 +84,20 @@ pub fn task_wait_reason(spec: &TaskSpec, cluster: &ClusterStatus) -> Option<Stri
     if spec.recover_quorum.is_some() || spec.restore_in_place.is_some() {
         return None;
     }
-    let conditions = [
-        (conditions::PAUSED, "True"),
-        (conditions::AVAILABLE, "False"),
-        (conditions::AVAILABLE, "Unknown"),
-        (conditions::DEGRADED, "True"),
-        (conditions::PROGRESSING, "True"),
-    ];
-    // An undo needs only a quorum.
-    let conditions = if spec.undo.is_some() { &conditions[..3] } else { &conditions };
-    conditions.iter().find_map(|(kind, status)| {
-        let mut current = cluster.conditions.iter();
-        let condition = current.find(|c| c.type_ == *kind && c.status == *status)?;
+    let message_if = |kind: &str, statuses: &[&str]| {
+        let mut all = cluster.conditions.iter();
+        let condition = all.find(|c| c.type_ == kind && statuses.contains(&c.status.as_str()))?;
         Some(condition.message.clone())
-    })
+    };
+    let blocker = message_if(conditions::PAUSED, &["True"])
+        .or_else(|| message_if(conditions::AVAILABLE, &["False", "Unknown"]));
+
+    // An undo needs only a quorum.
+    if blocker.is_some() || spec.undo.is_some() {
+        return blocker;
+    }
+    let step = cluster.operation.as_ref().map(|operation| operation.step.clone());
+    step.or_else(|| message_if(conditions::ALL_MEMBERS_READY, &["False"]))
 }
 
 /// Runs one step of the oldest unfinished task.

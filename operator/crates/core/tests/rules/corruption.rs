@@ -74,7 +74,7 @@ fn repairing_member_is_reported_but_not_replaced_or_restarted() {
     reconciler.observed.desired_template_hash = "new".into();
     let decision = reconciler.assert_waits_after(1);
     assert_eq!(decision.status.members[2].state, MemberState::Corrupt);
-    assert_condition(&decision, "Degraded", "True", "StorageCorrupt");
+    assert_condition(&decision, "AllMembersReady", "False", "StorageCorrupt");
     // The member restarts itself.
     reconciler.set_relayed_state(3, StorageState::Unknown);
     reconciler.assert_waits_after(600);

@@ -18,11 +18,13 @@ fn report(lag_seconds: u32) -> HistoryReport {
     }
 }
 
-/// A cluster whose history archive is up to date. The Job that tests restoring from the archive is running.
+/// A cluster whose history archive is up to date, and has just been verified. The next test restore is running.
 fn with_history() -> (ClusterSpec, Observation) {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.history = serde_json::from_value(json!({"store": {"s3": {"bucket": "b"}}})).unwrap();
+    spec.history = serde_json::from_value(json!({"storeRef": {"name": "s"}})).unwrap();
     observed.history.reports = vec![report(3)];
+    observed.history.test_restore = JobState::Succeeded(JobReport::Verify(VerifyReport::default()));
+    observed.previous_status = decide(&spec, &observed, now()).status;
     observed.history.test_restore = JobState::Running;
     (spec, observed)
 }
@@ -104,6 +106,8 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
         decide(&spec, observed, now() + Duration::from_secs(seconds)).action
             == Action::VerifyHistory
     };
+    observed.previous_status.history = None;
+    assert_contains(&backup_health(&spec, &mut observed, 0), &["Unknown NotVerified"]);
     observed.history.test_restore = JobState::Failed("the data differs".into());
     assert_contains(
         &backup_health(&spec, &mut observed, 0),
@@ -121,6 +125,13 @@ fn test_restore_runs_daily_and_failure_is_reported_until_the_next_success() {
     assert!(!is_due(&observed, DAY - 1) && is_due(&observed, DAY));
     observed.history.reports = vec![report(100)];
     assert!(!is_due(&observed, DAY), "the revision to compare is not archived yet");
+}
+
+#[test]
+fn archive_is_unhealthy_if_its_test_restore_never_finishes() {
+    let (spec, mut observed) = with_history();
+    assert_contains(&backup_health(&spec, &mut observed, 2 * DAY - 1), &["True"]);
+    assert_contains(&backup_health(&spec, &mut observed, 2 * DAY), &["False BackupOverdue"]);
 }
 
 #[test]

@@ -22,6 +22,7 @@ use metastore_operator_core::{
 };
 
 mod corruption;
+mod evidence;
 mod history;
 mod nodes;
 mod readiness;
@@ -93,7 +94,6 @@ fn member(id: u64) -> MemberObservation {
             member_id: id,
             cluster_id: 7,
             leader_id: 1,
-            version: "1.0.0".into(),
             revision: 100,
             ..ProbeResponse::default()
         }),
@@ -223,7 +223,7 @@ fn healthy_cluster_needs_no_action() {
     {
         assert_eq!(condition_of(&decision, kind).0, "True", "{kind}");
     }
-    for kind in ["Progressing", "Degraded", "Paused"] {
+    for kind in ["Reconciling", "Stalled", "Paused"] {
         assert_eq!(condition_of(&decision, kind).0, "False", "{kind}");
     }
     assert_eq!(decision.status.conditions.len(), conditions::CLUSTER_CONDITIONS.len());
@@ -259,9 +259,9 @@ fn paused_and_rejected_clusters_are_only_observed() {
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Paused", "True", "Spec");
     spec.paused = false;
-    observed.template_error = Some("no".into());
+    observed.name_conflicts = vec!["Service/c".into()];
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "Accepted", "False", "InvalidOverlay");
+    assert_condition(&decision, "Accepted", "False", "NameConflict");
     assert_eq!(
         condition_of(&decision, "Available").0,
         "True",
@@ -275,9 +275,9 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
     let (mut spec, mut observed) = healthy_cluster(3);
     observed.stale_objects = vec!["Secret/c-peer-tls".into(), "Service/c".into()];
     observed.certificates.due = vec!["c-peer-tls".into()];
-    for (paused, template_error) in [(true, None), (false, Some("no".to_owned()))] {
+    for (paused, name_conflicts) in [(true, vec![]), (false, vec!["Service/c".to_owned()])] {
         spec.paused = paused;
-        observed.template_error = template_error;
+        observed.name_conflicts = name_conflicts;
         let action = next_action(&spec, &observed);
         assert_eq!(action, Action::SignCertificates);
     }
@@ -290,7 +290,15 @@ fn certificates_are_renewed_while_a_cluster_is_paused_or_rejected() {
 fn invalid_spec_is_rejected_with_a_reason() {
     type Change = fn(&mut ClusterSpec, &mut Observation);
     let cases: &[(Change, &str, &str)] = &[
-        (|_, observed| observed.template_error = Some("no Pod".into()), "InvalidOverlay", "no Pod"),
+        (
+            |_, observed| {
+                observed.bootstrap_artifact =
+                    Some(Err(BackupUnavailable::StoreNotFound("s".into())));
+                observed.persisted.as_mut().unwrap().cluster_id = None;
+            },
+            "StoreNotFound",
+            "there is no MetaStoreBackupStore s",
+        ),
         (
             |_, observed| {
                 observed.bootstrap_artifact = Some(Err(BackupUnavailable::NotFound("b".into())));
@@ -302,10 +310,11 @@ fn invalid_spec_is_rejected_with_a_reason() {
         (
             |_, observed| {
                 observed.bootstrap_artifact = Some(Ok("n/c/7/old.db".into()));
+                observed.uid = "of a new object".into();
                 observed.persisted.as_mut().unwrap().restored_from = Some(String::new());
             },
             "InvalidSpec",
-            "To restore n/c/7/old.db instead",
+            "To restore n/c/7/old.db, give this cluster another name",
         ),
         (
             |spec, _| {
@@ -390,7 +399,7 @@ fn operator_upgrade_rolls_one_cluster_at_a_time() {
         Some(BadTemplate { first_failure: later, last_failure: later, ..BadTemplate::default() });
     assert!(rollouts.may_roll(&a, &spec, &updated, later));
     assert!(!rollouts.may_roll(&b, &spec, &observed, later));
-    // The failure may be specific to that cluster, caused by its `podOverlay` for example.
+    // The failure may be specific to that cluster, caused by its `pods.overlay` for example.
     let much_later = later.checked_add(Duration::from_secs(3600)).unwrap();
     rollouts.may_roll(&a, &spec, &updated, much_later);
     assert!(rollouts.may_roll(&b, &spec, &observed, much_later));
@@ -470,7 +479,7 @@ fn root_password_is_synced_from_its_secret() {
     assert_eq!(next_action(&spec, &observed), reset);
     observed.members[1].template_hash = "password-5".into();
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "Degraded", "True", "PasswordRejected");
+    assert_condition(&decision, "AllMembersReady", "False", "PasswordRejected");
     // The Secret's password has changed again.
     observed.root_secret_version = "6".into();
     assert_eq!(next_action(&spec, &observed), reset);
@@ -635,7 +644,7 @@ fn hibernation_stops_the_leader_last() {
     assert_eq!(stopped.last().map(String::as_str), Some("m1"));
     let decision = assert_waits(&spec, &observed);
     assert_condition(&decision, "Available", "False", "Hibernated");
-    assert_condition(&decision, "Degraded", "False", "Hibernated");
+    assert_condition(&decision, "AllMembersReady", "False", "Hibernated");
 }
 
 #[test]
@@ -764,7 +773,7 @@ fn nospace_alarm_is_resolved_while_a_member_is_down() {
     assert_eq!(next_action(&spec, &observed), compaction);
     set_recently_compacted(&mut observed);
     assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
-    response_mut(&mut observed.members[1]).db_in_use_bytes = 9 << 30;
+    response_mut(&mut observed.members[1]).quota_used_bytes = 9 << 30;
     assert_waits(&spec, &observed);
 }
 
@@ -777,7 +786,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
         let response = response_mut(member);
-        response.db_in_use_bytes = 9 << 30;
+        response.quota_used_bytes = 9 << 30;
         response.db_quota_bytes = 9 << 30;
     }
     let grow_m1 = |bytes: u64| Action::ExpandVolume { name: "m1".into(), bytes };
@@ -811,7 +820,7 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         set_template_hash(member, "larger quota");
         let response = response_mut(member);
         response.db_quota_bytes = i64::try_from(observed.quota_bytes).unwrap();
-        response.db_in_use_bytes = 11 << 30;
+        response.quota_used_bytes = 11 << 30;
     }
     let waiting = decide(&spec, &observed, now());
     assert!(is_wait(&waiting), "the volume of m3 has not grown yet: {:?}", waiting.action);
@@ -824,9 +833,9 @@ fn full_store_grows_its_volumes_in_steps_up_to_max_size() {
         set_claim_size(&mut observed, index, 12 << 10, 12 << 10);
     }
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "Degraded", "True", "NoSpace");
+    assert_condition(&decision, "StorageHealthy", "False", "NoSpace");
     for response in observed.members.iter_mut().map(response_mut) {
-        response.db_in_use_bytes = 9 << 30;
+        response.quota_used_bytes = 9 << 30;
     }
     assert!(matches!(next_action(&spec, &observed), Action::Disarm(_)));
 }
@@ -841,8 +850,7 @@ fn rejected_volume_expansion_does_not_block_tasks_or_compaction() {
     for member in &mut observed.members {
         member.defragmented_at = Some(now());
         let response = response_mut(member);
-        response.db_size_bytes = 9 << 30;
-        response.db_in_use_bytes = 9 << 30;
+        response.quota_used_bytes = 9 << 30;
     }
     let expansion = next_action(&spec, &observed);
     assert!(matches!(expansion, Action::ExpandVolume { .. }), "{expansion:?}");
@@ -894,7 +902,7 @@ fn replacements_are_rate_limited_per_hour() {
     let (spec, mut observed) = with_member_down_for(1000);
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(600))];
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "Degraded", "True", "ReplacementRateLimited");
+    assert_condition(&decision, "AllMembersReady", "False", "ReplacementRateLimited");
     observed.persisted.as_mut().unwrap().replacements = vec![("m0".into(), ago(4000))];
     assert!(!is_wait(&decide(&spec, &observed, now())));
 }
@@ -936,7 +944,10 @@ fn image_pull_error_marks_the_template_bad_and_is_reported() {
     let (spec, observed) = with_failing_canary(pull_error, 121);
     let decision = decide(&spec, &observed, now());
     let bad = bad_template_of(&decision).unwrap();
-    assert_eq!((bad.generation, bad.template_hash.as_str()), (4, TEMPLATE_HASH));
+    assert_eq!((bad.generation, &bad.template_hash), (4, &BadTemplate::hash(&observed)));
+
+    let grown = Observation { desired_template_hash: "higher quota".into(), ..observed };
+    assert!(bad.matches_desired(&grown), "growing volumes do not fix the template");
     assert!(bad.message.contains(pull_error), "{}", bad.message);
 }
 
@@ -988,7 +999,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
     observed.members[2].pod = None;
     observed.members[2].pod_error = Some("pods \"m3-0\" is forbidden: exceeded quota".into());
     let decision = assert_waits(&spec, &observed);
-    let degraded = condition(&decision.status, conditions::DEGRADED);
+    let degraded = condition(&decision.status, conditions::ALL_MEMBERS_READY);
     assert!(degraded.message.contains("exceeded quota"), "{degraded:?}");
     // The new spec may be what exceeds the ResourceQuota.
     observed.serialized_template = "new".into();
@@ -1004,7 +1015,7 @@ fn member_is_not_replaced_when_its_pod_cannot_start() {
 fn briefly_unavailable_member_is_not_replaced() {
     let (spec, observed) = with_member_down_for(60);
     let decision = assert_waits(&spec, &observed);
-    assert_condition(&decision, "Degraded", "True", "MemberDown");
+    assert_condition(&decision, "AllMembersReady", "False", "MemberDown");
     assert_eq!(condition_of(&decision, "Available").0, "True");
 }
 
@@ -1015,7 +1026,7 @@ fn member_is_not_replaced_while_replacement_is_disabled_or_paused() {
     assert_eq!(next_change(&spec, &observed), StateUpdate::ReplacementStarted("m3".into()));
     spec.recovery.member_replacement.enabled = false;
     let decision = assert_waits(&spec, &observed);
-    let message = &condition(&decision.status, conditions::DEGRADED).message;
+    let message = &condition(&decision.status, conditions::ALL_MEMBERS_READY).message;
     assert!(message.contains("memberReplacement.enabled"), "{message}");
     spec.recovery.member_replacement.enabled = true;
     observed.is_paused_by_annotation = true;
@@ -1040,7 +1051,7 @@ fn persistently_slow_member_gets_a_replacement_before_removal() {
     let start_replacement = Action::UpdateState(StateUpdate::ReplacementStarted("m3".into()));
     let decision = decide(&spec, &observed, now());
     assert_eq!(decision.action, start_replacement);
-    assert_condition(&decision, "Degraded", "True", "MemberSlow");
+    assert_condition(&decision, "AllMembersReady", "False", "MemberSlow");
     assert_eq!(decision.status.ready, "3/3", "a slow member is still ready");
     let persisted = observed.persisted.as_mut().unwrap();
     persisted.replacements = vec![("m3".into(), now())];
@@ -1129,7 +1140,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     assert_kept(&spec, &observed, "not slow for long enough");
     let (spec, observed) = with_slow_member(200);
     let decision = assert_kept(&spec, &observed, "only briefly slow");
-    assert_eq!(condition_of(&decision, "Degraded").0, "False");
+    assert_eq!(condition_of(&decision, "AllMembersReady").0, "True");
 
     let (spec, mut observed) = with_slow_member(2000);
     make_slow(&mut observed, 1);
@@ -1150,7 +1161,7 @@ fn slow_member_is_kept_unless_it_is_clearly_at_fault() {
     let (spec, mut observed) = healthy_cluster(3);
     set_state_for(&mut observed, "m3", MemberState::Slow, 2000);
     let decision = assert_kept(&spec, &observed, "the member has caught up");
-    assert_eq!(condition_of(&decision, "Degraded").0, "False");
+    assert_eq!(condition_of(&decision, "AllMembersReady").0, "True");
 
     let (spec, mut observed) = healthy_cluster(1);
     make_slow(&mut observed, 1);
@@ -1492,7 +1503,7 @@ fn new_member_on_a_lost_node_is_removed() {
         let (spec, mut observed) = with_new_member(has_started, Some(ago(301)));
         let decision = decide(&spec, &observed, now());
         assert_eq!(decision.action, removal);
-        assert_condition(&decision, "Degraded", "True", "NodeLost");
+        assert_condition(&decision, "AllMembersReady", "False", "NodeLost");
         assert_eq!(condition_of(&decision, "Available").0, "True");
         let status = decision.status.members.last().unwrap();
         assert_eq!(status.state, MemberState::Starting);
@@ -1542,7 +1553,7 @@ fn new_member_is_kept_while_its_node_may_recover() {
         for has_started in [false, true] {
             let (spec, observed) = with_new_member(has_started, node_unresponsive_since);
             let decision = assert_waits(&spec, &observed);
-            assert_eq!(condition_of(&decision, "Degraded").0, "False");
+            assert_condition(&decision, "AllMembersReady", "False", "MembersNotReady");
         }
     }
     // A member that responds is running, even if its kubelet is down.
@@ -1586,7 +1597,7 @@ fn pending_learner_blocks_rollouts_but_not_certificates_or_volumes() {
     let catching_up = with_learner_at(899);
     for (spec, observed) in [never_started, unresponsive, catching_up] {
         let waiting = assert_waits(&spec, &observed);
-        assert_condition(&waiting, "Progressing", "True", "ScalingOut");
+        assert_condition(&waiting, "Reconciling", "True", "ScalingOut");
 
         let mut renewal = observed.clone();
         renewal.stale_objects = vec!["Secret/c-server-tls".into()];
@@ -1639,7 +1650,10 @@ fn bad_template_is_identified_by_generation_and_hash() {
             good_template: Some("old".into()),
             bad_template: Some(BadTemplate {
                 generation: 2,
-                template_hash: "bad".into(),
+                template_hash: BadTemplate::hash(&Observation {
+                    serialized_template: "bad".into(),
+                    ..Observation::default()
+                }),
                 message: "m1 did not serve".into(),
                 first_failure: ago(60),
                 last_failure: ago(60),
@@ -1652,7 +1666,7 @@ fn bad_template_is_identified_by_generation_and_hash() {
     let roll_back_at = |at: Timestamp, generation: i64, hash: &str, spec: &ClusterSpec| {
         let observed = Observation {
             generation,
-            desired_template_hash: hash.into(),
+            serialized_template: hash.into(),
             serialized_spec: to_json(spec),
             ..Observation::default()
         };
@@ -1690,7 +1704,7 @@ fn rollback_keeps_auth_and_volume_retention_settings() {
     desired.recovery.member_replacement.enabled = false;
     let rolled_back = |is_auth_enabled: Option<bool>| {
         let observed = Observation {
-            template_error: Some("no Pod".into()),
+            name_conflicts: vec!["Service/c".into()],
             is_auth_enabled,
             ..Observation::default()
         };
@@ -1796,9 +1810,9 @@ fn learner_over_its_quota_does_not_block_writes() {
     let alarm = Alarm { member_id: 3, kind: AlarmKind::Nospace };
     observed.alarms = vec![alarm];
     set_recently_compacted(&mut observed);
-    response_mut(&mut observed.members[2]).db_in_use_bytes = 20 << 30;
+    response_mut(&mut observed.members[2]).quota_used_bytes = 20 << 30;
     assert_eq!(next_action(&spec, &observed), Action::Disarm(alarm));
-    response_mut(&mut observed.members[0]).db_in_use_bytes = 20 << 30;
+    response_mut(&mut observed.members[0]).quota_used_bytes = 20 << 30;
     assert!(matches!(next_action(&spec, &observed), Action::Promote { id: 3, .. }));
 }
 
@@ -1809,8 +1823,7 @@ fn unresponsive_learner_does_not_block_auto_grow() {
     spec.storage.auto_grow = Some(AutoGrow { max_size: "12Gi".into(), step_percent: 15 });
     observed.alarms = vec![Alarm { member_id: 1, kind: AlarmKind::Nospace }];
     set_recently_compacted(&mut observed);
-    let response = response_mut(&mut observed.members[0]);
-    (response.db_size_bytes, response.db_in_use_bytes) = (9 << 30, 9 << 30);
+    response_mut(&mut observed.members[0]).quota_used_bytes = 9 << 30;
     assert!(matches!(next_action(&spec, &observed), Action::ExpandVolume { .. }));
 }
 

@@ -119,8 +119,7 @@ fn rebalancing_needs_an_eligible_node_and_backs_off() {
     observed.previous_status = decide(&spec, &observed, ago(9000)).status;
     observed.nodes[2].taints = from_value(json!([{"key": "gpu", "effect": "NoSchedule"}])).unwrap();
     assert_waits(&spec, &observed);
-    spec.scheduling.tolerations =
-        from_value(json!([{"key": "gpu", "operator": "Exists"}])).unwrap();
+    spec.pods.tolerations = from_value(json!([{"key": "gpu", "operator": "Exists"}])).unwrap();
     for (attempts, is_due) in [(2, true), (3, false)] {
         observed.persisted.as_mut().unwrap().rebalance_attempts = Some((attempts, ago(2400)));
         assert_eq!(!is_wait(&decide(&spec, &observed, now())), is_due);
@@ -185,4 +184,95 @@ fn rebalance_is_cancelled_when_the_target_node_is_deleted() {
     assert_waits(&spec, &observed);
     observed.nodes.pop();
     assert_eq!(apply_next_change(&spec, &mut observed), StateUpdate::SetMemberToReplace(None));
+}
+
+#[test]
+fn scale_in_removes_members_from_the_most_crowded_zone() {
+    let (mut spec, mut observed) = healthy_cluster(5);
+    spec.replicas = 3;
+    observed.nodes = cluster_on_nodes(&["a", "b", "c", "c", "c"], [0, 1, 2]).1.nodes;
+    for (index, member) in observed.members.iter_mut().enumerate() {
+        member.pod.as_mut().unwrap().node = Some(format!("n{index}"));
+    }
+
+    for _ in 0..2 {
+        let action = next_action(&spec, &observed);
+        let Action::RemoveMember { id: id @ 3.., name } = action else { panic!("{action:?}") };
+        observed.members.retain(|member| member.name != name);
+        observed.member_list.as_mut().unwrap().retain(|listed| listed.id != id);
+    }
+}
+
+/// A cluster whose first member has not served, and whose node has been unresponsive for `seconds`.
+fn with_seed_on_lost_node(seconds: u64) -> (ClusterSpec, Observation) {
+    let (spec, mut observed) = healthy_cluster(1);
+    fail_member(&mut observed, 1);
+    observed.member_list = None;
+    observed.persisted.as_mut().unwrap().cluster_id = None;
+    observed.members[0].phase = MemberPhase::Bootstrapping;
+    observed.members[0].pod.as_mut().unwrap().node_unresponsive_since = Some(ago(seconds));
+    (spec, observed)
+}
+
+#[test]
+fn first_member_on_a_lost_node_is_replaced() {
+    let (spec, mut observed) = with_seed_on_lost_node(300);
+    assert_eq!(apply_next_change(&spec, &mut observed), StateUpdate::ReplaceSeed("c-fresh".into()));
+    let deletion = Action::DeleteMember { name: "m1".into(), deletes_claim: true };
+    assert_eq!(next_action(&spec, &observed), deletion);
+
+    observed.members.clear();
+    let creation = Action::CreateMember { name: "c-fresh".into(), start: StartMode::Bootstrap };
+    assert_eq!(next_action(&spec, &observed), creation);
+}
+
+#[test]
+fn first_member_is_kept_if_it_may_have_data_or_may_return() {
+    let changes: [fn(&mut ClusterSpec, &mut Observation); 4] = [
+        |_, observed| *observed = with_seed_on_lost_node(299).1,
+        |_, observed| observed.members[0].phase = MemberPhase::Running,
+        |_, observed| observed.orphan_claims = vec!["m2".into()],
+        |spec, _| spec.recovery.member_replacement.enabled = false,
+    ];
+    for change in changes {
+        let (mut spec, mut observed) = with_seed_on_lost_node(300);
+        change(&mut spec, &mut observed);
+        assert_waits(&spec, &observed);
+    }
+
+    // A stale decision has no effect.
+    let (_, mut observed) = healthy_cluster(1);
+    apply_change(&mut observed, &StateUpdate::ReplaceSeed("m9".into()), now());
+    assert_eq!(observed.persisted.unwrap().seed, "m1");
+}
+
+/// The client Service outlives an in-place restore, so clients may have written to the first member
+/// before the operator saw it serve.
+#[test]
+fn first_member_of_an_in_place_restore_is_not_replaced() {
+    let (spec, mut observed) = with_seed_on_lost_node(300);
+    observed.persisted.as_mut().unwrap().restore = Some(RestoreRecord {
+        task: "restore".into(),
+        cluster_id: 6,
+        storage_bytes: 0,
+        source: RestoreSource::default(),
+        min_revision: 0,
+        is_retiring_members: false,
+    });
+    assert_waits(&spec, &observed);
+}
+
+#[test]
+fn first_member_whose_volume_is_stranded_is_replaced_after_the_unhealthy_timeout() {
+    for (seconds, is_replaced) in [(299, false), (300, true)] {
+        let (spec, mut observed) = with_seed_on_lost_node(0);
+        let (_, mut other) = cluster_on_nodes(&["a"; 3], [0, 1, 2]);
+        pin_m2_volume(&mut other, &["gone"]);
+        (observed.nodes, observed.members[0].claim) = (other.nodes, other.members[1].claim.take());
+        observed.members[0].pod =
+            Some(PodObservation { started_at: Some(ago(seconds)), ..PodObservation::default() });
+
+        let replace = Action::UpdateState(StateUpdate::ReplaceSeed("c-fresh".into()));
+        assert_eq!(next_action(&spec, &observed) == replace, is_replaced);
+    }
 }

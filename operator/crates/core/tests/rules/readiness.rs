@@ -31,7 +31,7 @@ fn kstatus_reflects_the_cluster_state() {
         (|_, observed| *observed = Observation::default(), "Reconciling Bootstrapping"),
         (|spec, _| spec.replicas = 5, "Reconciling ScalingOut"),
         (|_, observed| change_template(observed), "Reconciling RollingUpdate"),
-        (|_, observed| fail_member(observed, 3), "Reconciling MembersNotReady"),
+        (|_, observed| fail_member(observed, 3), "Reconciling MemberDown"),
         (|_, observed| observed.stale_objects = vec!["Service/c".into()], "Reconciling Updating"),
         (
             |_, observed| observed.missing_objects = vec!["Service/c".into()],
@@ -60,7 +60,7 @@ fn kstatus_reflects_the_cluster_state() {
             "Reconciling NoSpace",
         ),
         (|_, observed| observed.backups.last_failed = Some("b".into()), "Ready AsExpected"),
-        (|_, observed| observed.template_error = Some("no".into()), "Stalled InvalidOverlay"),
+        (|_, observed| observed.name_conflicts = vec!["Service/c".into()], "Stalled NameConflict"),
         (|_, observed| roll_back(observed, "RolledBack"), "Stalled RolledBack"),
         (|_, observed| roll_back(observed, "OperatorRolledBack"), "Ready AsExpected"),
         (|_, observed| roll_back(observed, "SecretNotFound"), "Reconciling SecretNotFound"),
@@ -128,9 +128,10 @@ fn in_place_restore_finishes_only_after_the_seed_restarts() {
 #[test]
 fn latest_or_empty_accepts_the_data_of_an_earlier_cluster() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    let latest = serde_json::json!({"restore": {"latestOrEmpty": {"store": {}}}});
+    let latest = serde_json::json!({"restore": {"latestOrEmpty": {"storeRef": {"name": "s"}}}});
     spec.bootstrap = serde_json::from_value(latest).unwrap();
     observed.bootstrap_artifact = Some(Ok("n/c".into()));
+    observed.persisted.as_mut().unwrap().good_spec = None;
     observed.persisted.as_mut().unwrap().restored_from = Some(String::new());
     assert_eq!(kstatus(&decide(&spec, &observed, now()).status), "Ready AsExpected");
 }

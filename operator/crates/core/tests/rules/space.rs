@@ -1,17 +1,19 @@
 //! Compaction before and after the quota is reached.
 
 use metastore_operator_api::NospacePolicy;
-use metastore_operator_core::{Backoff, HistoryReport};
+use metastore_operator_core::{Backoff, HistoryReport, needs_reconcile};
 
 use super::*;
 
 const ALARM: Alarm = Alarm { member_id: 2, kind: AlarmKind::Nospace };
 
-/// Sets each member's revision, and its in-use size to `percent` of the quota. The size on disk exceeds the quota.
+/// Sets each member's revision, and its usage to `percent` of the quota. The other sizes are larger, as with
+/// small values.
 fn set_usage(observed: &mut Observation, revision: i64, percent: i64) {
     for response in observed.members.iter_mut().map(response_mut) {
         response.revision = revision;
-        response.db_in_use_bytes = (9 << 30) * percent / 100 + 1;
+        response.quota_used_bytes = (9 << 30) * percent / 100 + 1;
+        response.db_in_use_bytes = 2 * response.quota_used_bytes;
         response.db_size_bytes = response.db_in_use_bytes.max(10 << 30);
     }
 }
@@ -29,7 +31,6 @@ fn reconcile(spec: &ClusterSpec, observed: &mut Observation, seconds: u64) -> Ac
     action
 }
 
-/// If the stored values are small, the reported in-use size can be twice the size that counts toward the quota.
 #[test]
 fn writes_resume_within_seconds_after_keys_are_deleted() {
     for percent in [100, 190] {
@@ -43,7 +44,7 @@ fn writes_resume_within_seconds_after_keys_are_deleted() {
         assert!(decision.why.contains("delete keys"), "{}", decision.why);
         set_usage(&mut observed, 101, percent);
         assert_eq!(reconcile(&spec, &mut observed, 23), Action::CompactForSpace { revision: 101 });
-        set_usage(&mut observed, 101, percent * 7 / 10);
+        set_usage(&mut observed, 101, 94);
         assert_eq!(reconcile(&spec, &mut observed, 24), Action::Disarm(ALARM));
     }
 }
@@ -111,7 +112,7 @@ fn failing_compactions_share_one_backoff_and_do_not_block_member_replacement() {
 #[test]
 fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
     let (mut spec, mut observed) = healthy_cluster(3);
-    spec.history = serde_json::from_value(serde_json::json!({"store": {}})).unwrap();
+    spec.history = serde_json::from_value(serde_json::json!({"storeRef": {"name": "s"}})).unwrap();
     set_usage(&mut observed, 200, 85);
     assert!(matches!(reconcile(&spec, &mut observed, 0), Action::Wait(_)));
     observed.history.reports = vec![HistoryReport { revision: 150, ..HistoryReport::default() }];
@@ -122,22 +123,24 @@ fn unarchived_revisions_are_compacted_only_under_a_nospace_alarm() {
 }
 
 #[test]
-fn disarm_threshold_is_relative_to_the_usage_before_a_slow_compaction() {
+fn alarm_is_disarmed_only_below_95_percent_of_the_quota() {
     let (spec, mut observed) = healthy_cluster(3);
     observed.alarms = vec![ALARM];
     set_usage(&mut observed, 100, 190);
     let in_flight = StateUpdate::PlanCompaction(Some(100));
     apply_change(&mut observed, &in_flight, now());
-    set_usage(&mut observed, 100, 130);
+    set_usage(&mut observed, 100, 95);
     assert_eq!(reconcile(&spec, &mut observed, 5), Action::CompactForSpace { revision: 100 });
-    assert_eq!(reconcile(&spec, &mut observed, 6), Action::Disarm(ALARM));
+    assert!(matches!(reconcile(&spec, &mut observed, 6), Action::Wait(_)));
+    set_usage(&mut observed, 100, 94);
+    assert_eq!(reconcile(&spec, &mut observed, 7), Action::Disarm(ALARM));
 }
 
 #[test]
 fn learner_is_neither_counted_toward_the_quota_nor_defragmented() {
     let (spec, mut observed) = with_learner_at(899);
     let response = response_mut(&mut observed.members[3]);
-    response.db_in_use_bytes = 20 << 30;
+    response.quota_used_bytes = 20 << 30;
     response.db_size_bytes = 200 << 30;
     let decision = decide(&spec, &observed, now());
     assert_eq!(condition_of(&decision, "StorageHealthy").0, "True");
@@ -156,4 +159,83 @@ fn defrag_task_reports_the_size_of_each_member() {
         next_action(&spec, &observed).to_string(),
         "for the task t, record its result: defragmented m1 (10485760Ki)"
     );
+}
+
+#[test]
+fn volumes_grow_before_writes_stop() {
+    for (used, after_compaction, grows) in
+        [(79, 79, false), (80, 80, true), (89, 50, false), (90, 50, true)]
+    {
+        let (mut spec, mut observed) = healthy_cluster(3);
+        spec.storage.auto_grow = Some(AutoGrow { max_size: "20Gi".into(), step_percent: 25 });
+        set_usage(&mut observed, 100, used);
+        let persisted = observed.persisted.as_mut().unwrap();
+        (persisted.compacted_revision, persisted.live_data_percent) = (100, after_compaction);
+
+        let action = next_action(&spec, &observed);
+        assert_eq!(matches!(action, Action::ExpandVolume { .. }), grows, "{used}%: {action:?}");
+    }
+}
+
+fn set_member_quotas(observed: &mut Observation, bytes: i64) {
+    for response in observed.members.iter_mut().map(response_mut) {
+        response.db_quota_bytes = bytes;
+    }
+}
+
+#[test]
+fn filling_store_gets_its_higher_quota_outside_the_maintenance_window() {
+    for (percent, restarts) in [(79, false), (80, true)] {
+        let (mut spec, mut observed) = healthy_cluster(3);
+        spec.maintenance.window = Some(one_hour_window("0 2 * * *"));
+        set_usage(&mut observed, 100, percent);
+        set_member_quotas(&mut observed, 9 << 30);
+        observed.persisted.as_mut().unwrap().compacted_revision = 100;
+        (observed.quota_bytes, observed.desired_template_hash) = (18 << 30, "higher".into());
+
+        let decision = decide(&spec, &observed, now());
+        assert_eq!(
+            matches!(decision.action, Action::Roll { .. }),
+            restarts,
+            "{:?}",
+            decision.action
+        );
+        let capacity = decision.status.capacity.unwrap();
+        assert_eq!((capacity.quota_bytes, capacity.quota_used_percent), (9 << 30, percent));
+    }
+}
+
+#[test]
+fn lower_quota_is_rejected_if_the_data_does_not_fit() {
+    for (current_quota, percent, reason) in [
+        (18 << 30, 94, "AsExpected"),
+        (18 << 30, 95, "QuotaBelowData"),
+        (9 << 30, 100, "AsExpected"),
+    ] {
+        let (spec, mut observed) = healthy_cluster(3);
+        set_usage(&mut observed, 100, percent);
+        set_member_quotas(&mut observed, current_quota);
+        let decision = decide(&spec, &observed, now());
+        assert_eq!(condition_of(&decision, "Accepted").1, reason, "{percent}%");
+
+        // Members that do not respond still have their data.
+        observed.previous_status = decision.status;
+        (1..=3).for_each(|id| fail_member(&mut observed, id));
+        assert_eq!(condition_of(&decide(&spec, &observed, now()), "Accepted").1, reason);
+    }
+}
+
+#[test]
+fn alarm_or_rising_usage_triggers_a_reconciliation() {
+    let at = |quota_used_bytes| ProbeResponse {
+        quota_used_bytes,
+        db_quota_bytes: 100,
+        ..ProbeResponse::default()
+    };
+    for (before, now, expected) in
+        [(10, 79, false), (10, 80, true), (85, 86, false), (85, 87, true), (99, 50, false)]
+    {
+        assert_eq!(needs_reconcile(&at(before), &at(now)), expected, "{before} to {now}");
+    }
+    assert!(needs_reconcile(&at(99), &ProbeResponse { alarms: vec![ALARM], ..at(99) }));
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use metastore_operator_api::{
     BackupStore, ClusterSpec, ClusterStatus, DurationText, JobPhase, RecoverQuorumTask,
-    RestoreInPlaceTask, RestoreSource, TaskSpec, TlsMode, names,
+    RestoreInPlaceTask, RestoreSourceSpec, TaskSpec, TlsMode, names,
 };
 use metastore_operator_core::{
     Action, ClaimObservation, ClusterHealth, FORCE_NEW_CLUSTER_HASH, JobReport, JobState,
@@ -68,6 +68,8 @@ pub struct World {
     pub tls: TlsMode,
     /// The generation whose image does not exist, so that its members cannot start.
     pub bad_generation: Option<u64>,
+    /// The template that the operator has last recorded as bad.
+    bad_hash: String,
     status: ClusterStatus,
     pub persisted: Option<PersistedState>,
     pub sets: BTreeMap<String, StatefulSet>,
@@ -75,6 +77,8 @@ pub struct World {
     pub member_list: Vec<ListedMember>,
     pub leader: Option<u64>,
     pub bootstraps: u32,
+    /// First members that were replaced. What they bootstrapped does not count, since nothing joins it.
+    former_seeds: Vec<String>,
     next_id: u64,
     next_name: u64,
     pub task: Option<TaskObservation>,
@@ -160,7 +164,7 @@ impl World {
             self.last_good_spec().map(|(generation, _)| generation) == Some(self.spec_generation());
         bad.is_some_and(|bad| {
             bad.generation == generation
-                && bad.template_hash == self.desired_hash()
+                && self.bad_hash == self.desired_hash()
                 && !(is_operator_change && bad.is_retry_due(self.now))
         })
     }
@@ -313,6 +317,7 @@ impl World {
     /// Starts a server with an empty volume.
     fn start_empty(&mut self, name: &str, start: &StartMode) {
         let id = match start {
+            StartMode::Bootstrap if self.former_seeds.iter().any(|seed| seed == name) => return,
             StartMode::Bootstrap => {
                 self.bootstraps += 1;
                 let peer_url =
@@ -355,7 +360,6 @@ impl World {
                 cluster_id: 7,
                 leader_id: self.leader.filter(|_| is_up).unwrap_or(0),
                 is_learner: self.member_list.iter().any(|m| m.id == id && m.is_learner),
-                version: "1.0.0".into(),
                 ..ProbeResponse::default()
             }),
             _ => Probe::Failed("no response".into()),
@@ -426,7 +430,7 @@ impl World {
                 let has_started = record.is_some_and(|record| record.task == task.name);
                 (!has_started).then(|| RestoreObservation {
                     task: task.name.clone(),
-                    source: Ok(request.source.clone().unwrap()),
+                    source: Ok(request.source.as_ref().unwrap().resolve(BackupStore::default())),
                     test_restore: self.test_restore.clone(),
                     claim_rejection: None,
                     safety_backup: self.safety_backup,
@@ -557,6 +561,18 @@ impl World {
         let persisted = self.persisted.take().unwrap();
         if matches!(change, StateUpdate::RecordClusterId(_)) {
             assert!(persisted.cluster_id.is_none());
+        }
+        if matches!(change, StateUpdate::BadTemplate(_)) {
+            self.bad_hash.clone_from(&observed.serialized_template);
+        }
+        if matches!(change, StateUpdate::ReplaceSeed(_)) {
+            assert!(
+                persisted.cluster_id.is_none() && self.member_list.len() <= 1,
+                "replaced a cluster"
+            );
+            self.bootstraps -= u32::from(self.stored_id(&persisted.seed).is_some());
+            self.member_list.clear();
+            self.former_seeds.push(persisted.seed.clone());
         }
         self.persisted = Some(change_state(persisted, change, observed, self.now));
     }
@@ -717,11 +733,15 @@ impl World {
         self.log(&format!("StatefulSet of {name} deleted"));
     }
 
-    /// Takes down a member's node, and with it the member's data. The first member is exempt until the cluster has
-    /// bootstrapped, because it cannot be replaced before then.
+    /// Takes down a member's node, and with it the member's data. The first member is exempt once the operator has
+    /// seen it serve, until it has peers.
     pub fn lose_node(&mut self, name: &str) -> bool {
         let has_data = self.stored_id(name).is_some();
-        let is_lost = self.is_bootstrapped() && (!has_data || self.has_quorum_without(name));
+        let is_lost = if self.is_bootstrapped() {
+            !has_data || self.has_quorum_without(name)
+        } else {
+            self.sets[name].phase == MemberPhase::Bootstrapping
+        };
         if is_lost {
             self.sets.get_mut(name).unwrap().node_lost_at = Some(self.now);
             self.log(&format!("node of {name} lost"));
@@ -763,11 +783,45 @@ impl World {
         let decision = decide(&self.spec, &observed, self.now);
         self.log(&format!("{:?} {}", decision.action, decision.why));
         self.status = decision.status.clone();
+        self.assert_conditions_are_true();
         self.act(&observed, &decision.action);
         assert!(self.bootstraps <= 1 + self.restores, "bootstrapped too many times");
         // An injected crash applies to this step only.
         self.crash_after = None;
         decision.action
+    }
+
+    /// Asserts that whatever the status calls healthy is healthy in the model.
+    fn assert_conditions_are_true(&self) {
+        let voters = self.voters();
+        let is_complete = || {
+            i32::try_from(voters.len()) == Ok(self.spec.replicas)
+                && voters.iter().all(|id| self.is_up(*id))
+        };
+        let is_updated = || self.sets.values().all(|set| set.hash == self.effective_hash());
+        let running = || self.sets.keys().filter(|name| self.running_id(name).is_some());
+
+        for condition in self.status.conditions.iter().filter(|it| it.status == "True") {
+            let is_true = match condition.type_.as_str() {
+                "Available" => self.is_bootstrapped() && self.has_quorum(),
+                "AllMembersReady" => is_complete(),
+                "AllMembersUpdated" => !self.sets.is_empty() && is_updated(),
+                "ClusterIDConsistent" => running().next().is_some(),
+                "StorageHealthy" => {
+                    running().next().is_some()
+                        && running().all(|name| self.volumes[name].repair_steps == 0)
+                }
+                "BackupHealthy" => false,
+                // The members still match the spec while a new operator changes their template.
+                "Ready" => {
+                    self.is_bootstrapped()
+                        && is_complete()
+                        && (is_updated() || self.last_good_spec() == Some(self.effective_spec()))
+                }
+                _ => true,
+            };
+            assert!(is_true, "{condition:?}");
+        }
     }
 
     /// Whether the operator crashes here, between two calls of an action.
@@ -855,7 +909,7 @@ impl World {
         self.restores += 1;
         let request = RestoreInPlaceTask {
             accept_data_loss: "7".into(),
-            source: Some(RestoreSource::from_artifact(BackupStore::default(), "a")),
+            source: Some(RestoreSourceSpec { artifact: Some("a".into()), ..Default::default() }),
             safety_backup: true,
             ..RestoreInPlaceTask::default()
         };

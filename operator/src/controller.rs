@@ -1,0 +1,186 @@
+//! What all controllers share: one object, however broken, affects no other, and a failing watch shows.
+
+use std::fmt::Debug;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{FutureExt, StreamExt, future::BoxFuture};
+use jiff::Timestamp;
+use k8s_openapi::NamespaceResourceScope;
+use kube::api::{Api, Patch, PatchParams};
+use kube::core::DeserializeGuard;
+use kube::runtime::Controller;
+use kube::runtime::controller::{Action as Requeue, Error as ControllerError};
+use kube::{Resource, ResourceExt};
+use metastore_operator_api::conditions::CLUSTER_CONDITIONS;
+use metastore_operator_api::{MetaStoreCluster, Phase};
+use metastore_operator_core::undecodable_conditions;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::kubernetes::ignore_not_found;
+
+/// Requeue interval after an error. Most errors are transient.
+const ERROR_INTERVAL: Duration = Duration::from_secs(3);
+/// Requeue interval while another replica is the leader.
+pub(crate) const STANDBY_INTERVAL: Duration = Duration::from_secs(5);
+/// Requeue interval of an undecodable object, whose deletion only a requeue reveals.
+const UNDECODABLE_INTERVAL: Duration = Duration::from_secs(60);
+/// A reconciliation is cancelled after this long. That is safe, because the operator may crash at any point.
+const RECONCILE_TIMEOUT: Duration = Duration::from_secs(180);
+/// With its own field manager, a report leaves the rest of the status alone.
+const UNDECODABLE_FIELD_MANAGER: &str = "metastore-operator-decoder";
+
+/// One of our custom resources.
+pub(crate) trait Kind:
+    Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+    + Clone
+    + Debug
+    + DeserializeOwned
+    + Send
+    + Sync
+    + 'static
+{
+}
+
+impl<K> Kind for K where
+    K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>
+        + Clone
+        + Debug
+        + DeserializeOwned
+        + Send
+        + Sync
+        + 'static
+{
+}
+
+type Reconcile<K> = for<'a> fn(&'a K, &'a Context) -> BoxFuture<'a, anyhow::Result<Requeue>>;
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0:#}")]
+struct ReconcileError(#[from] anyhow::Error);
+
+/// Runs a controller until a shutdown signal arrives. Only the leader calls `reconcile`, which must
+/// use [`contain`].
+pub(crate) fn run<K: Kind>(
+    controller: Controller<DeserializeGuard<K>>,
+    context: &Arc<Context>,
+    namespace: Option<&str>,
+    reconcile: Reconcile<K>,
+) -> BoxFuture<'static, ()> {
+    let watch = context.telemetry.add_watch(&K::kind(&()));
+    let (store, synced_watch) = (controller.store(), watch.clone());
+    let sync = async move {
+        if store.wait_until_ready().await.is_ok() {
+            synced_watch.record_sync();
+        }
+    };
+
+    let reconcile = move |object: Arc<DeserializeGuard<K>>, context: Arc<Context>| async move {
+        Ok::<_, ReconcileError>(reconcile_if_decoded(&object, &context, reconcile).await?)
+    };
+    let results = controller.shutdown_on_signal().run(reconcile, error_policy, context.clone());
+
+    let (context, namespace) = (context.clone(), namespace.map(str::to_owned));
+    let handle = move |result| {
+        match result {
+            // kube does not reconcile deleted objects. This error, from the next requeue, reveals a deletion.
+            Err(ControllerError::ObjectNotFound(object)) => {
+                let name = (object.namespace.unwrap_or_default(), object.name);
+                context.telemetry.record_decoding(&K::kind(&()), &name, true);
+                if is_cluster::<K>() {
+                    context.forget(&name);
+                }
+            }
+            Err(ControllerError::QueueError(error)) => {
+                tracing::warn!(controller = %K::kind(&()), namespace, %error, "a watch has failed");
+                watch.record_error();
+            }
+            _ => {}
+        }
+        std::future::ready(())
+    };
+    // The store wakes only one waiter, and the controller is another, so both must share a task.
+    futures::future::join(sync, results.for_each(handle)).map(|_| ()).boxed()
+}
+
+fn is_cluster<K: Kind>() -> bool {
+    K::kind(&()) == MetaStoreCluster::kind(&())
+}
+
+async fn reconcile_if_decoded<K: Kind>(
+    object: &DeserializeGuard<K>,
+    context: &Context,
+    reconcile: Reconcile<K>,
+) -> anyhow::Result<Requeue> {
+    if !context.leadership.is_held() {
+        return Ok(Requeue::requeue(STANDBY_INTERVAL));
+    }
+
+    let name = (object.namespace().unwrap_or_default(), object.name_any());
+    context.telemetry.record_decoding(&K::kind(&()), &name, object.0.is_ok());
+    let decoded = match &object.0 {
+        Ok(decoded) => decoded,
+        Err(invalid) => {
+            report_undecodable(object, &invalid.error, context).await?;
+            return Ok(Requeue::requeue(UNDECODABLE_INTERVAL));
+        }
+    };
+
+    reconcile(decoded, context).await
+}
+
+/// A reconciliation did not finish.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Aborted {
+    #[error("the reconciliation has panicked, which is a bug")]
+    Panicked,
+    #[error("the reconciliation was cancelled after {RECONCILE_TIMEOUT:?}")]
+    TimedOut,
+}
+
+/// Turns a panic or a hang into an `Aborted` error, so that it affects no other object.
+pub fn contain<'a>(
+    reconcile: impl Future<Output = anyhow::Result<Requeue>> + Send + 'a,
+) -> BoxFuture<'a, anyhow::Result<Requeue>> {
+    let attempt =
+        tokio::time::timeout(RECONCILE_TIMEOUT, AssertUnwindSafe(reconcile).catch_unwind());
+    attempt
+        .map(|outcome| outcome.map_err(|_| Aborted::TimedOut)?.map_err(|_| Aborted::Panicked)?)
+        .boxed()
+}
+
+async fn report_undecodable<K: Kind>(
+    object: &DeserializeGuard<K>,
+    error: &str,
+    context: &Context,
+) -> kube::Result<()> {
+    let (kind, name) = (K::kind(&()), (object.namespace().unwrap_or_default(), object.name_any()));
+    tracing::warn!(%kind, namespace = name.0, name = name.1, error, "cannot decode an object");
+
+    // With a fixed time, repeating the report changes nothing, and so triggers no reconciliation.
+    let time = object.creation_timestamp().map_or(Timestamp::UNIX_EPOCH, |time| time.0);
+    let generation = object.meta().generation.unwrap_or(0);
+    let others: &[&str] = if is_cluster::<K>() { &CLUSTER_CONDITIONS } else { &[] };
+    let conditions = undecodable_conditions(others, error, generation, time);
+
+    let mut status = json!({"observedGeneration": generation, "conditions": conditions});
+    if is_cluster::<K>() {
+        status["phase"] = json!(Phase::Rejected);
+        context.forget(&name);
+        context.telemetry.record_conditions(&name.0, &name.1, &conditions);
+    }
+
+    let body = json!({"apiVersion": K::api_version(&()), "kind": kind, "status": status});
+    let api: Api<DeserializeGuard<K>> = context.api(&name.0);
+    let parameters = PatchParams::apply(UNDECODABLE_FIELD_MANAGER).force();
+    ignore_not_found(api.patch_status(&name.1, &parameters, &Patch::Apply(body)).await)
+}
+
+fn error_policy<K: Resource>(object: Arc<K>, error: &ReconcileError, _: Arc<Context>) -> Requeue {
+    let meta = object.meta();
+    tracing::warn!(namespace = meta.namespace, name = meta.name, %error, "reconciliation failed");
+    Requeue::requeue(ERROR_INTERVAL)
+}

@@ -1,0 +1,325 @@
+//! The controller for backup schedules.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::api::{Api, ListParams};
+use kube::core::DeserializeGuard;
+use kube::runtime::controller::Action as Requeue;
+use kube::runtime::reflector::ObjectRef;
+use kube::runtime::{Controller, watcher};
+use kube::{Client, ResourceExt};
+use metastore_operator_api::conditions::{self, reasons};
+use metastore_operator_api::{
+    BackupSpec, BackupStore, JobPhase, MetaStoreBackup, MetaStoreBackupSchedule, MetaStoreCluster,
+    MetaStoreTask, RestoreSource, names,
+};
+use metastore_operator_core::retention::{PruneRequest, RetentionCandidate};
+use metastore_operator_core::schedule::Schedule;
+use metastore_operator_core::{
+    BackupUnavailable, JobReport, JobState, ScheduleObservation, ScheduledBackup, decide_schedule,
+};
+use metastore_operator_resources::{Cluster, JobBuilder, JobOwner, annotate, string_map, to_json};
+
+use crate::context::Context;
+use crate::job_state::{delete_lingering_job, read_job_state};
+use crate::kubernetes::{
+    apply, format_error_chain, ignore_not_found, list_decodable, merge_annotations, scoped_api,
+    uid_of, write_status,
+};
+use crate::reconcile::observe_cluster;
+use crate::{controller, persisted_state};
+
+pub(crate) fn schedules_controller(
+    context: &Arc<Context>,
+    client: &Client,
+    namespace: Option<&str>,
+) -> BoxFuture<'static, ()> {
+    let backups = scoped_api::<DeserializeGuard<MetaStoreBackup>>(client, namespace);
+    let controller = Controller::new(scoped_api(client, namespace), watcher::Config::default())
+        .watches(backups, watcher::Config::default(), |backup| {
+            let name = backup.labels().get(names::SCHEDULE_LABEL)?.clone();
+            Some(ObjectRef::new(&name).within(&backup.namespace()?))
+        });
+    controller::run(controller, context, namespace, |schedule, context| {
+        controller::contain(reconcile_schedule_once(schedule, context))
+    })
+}
+
+/// The objects in a schedule's namespace that its decisions depend on.
+struct Related {
+    cluster: Option<MetaStoreCluster>,
+    store: Option<BackupStore>,
+    /// The backups of all clusters and schedules.
+    backups: Vec<MetaStoreBackup>,
+    /// The names and artifacts of the backups that are being restored.
+    restoring: Vec<String>,
+}
+
+impl Related {
+    async fn read(context: &Context, schedule: &MetaStoreBackupSchedule) -> kube::Result<Self> {
+        let (namespace, all) = (&schedule.namespace().unwrap_or_default(), ListParams::default());
+        let backups = list_decodable(&context.api(namespace), &all).await?;
+        let tasks = list_decodable::<MetaStoreTask>(&context.api(namespace), &all).await?;
+        let clusters = list_decodable::<MetaStoreCluster>(&context.api(namespace), &all).await?;
+        let store = context.backup_store(namespace, &schedule.spec.store_ref.name).await?;
+
+        let in_place = tasks.iter().filter(|task| !is_finished(task)).filter_map(|task| {
+            let restore = task.spec.restore_in_place.as_ref()?;
+            Some((&restore.backup_ref, &restore.source))
+        });
+        let bootstraps = clusters.iter().filter(|it| !is_bootstrapped(it)).filter_map(|cluster| {
+            let restore = cluster.spec.bootstrap.restore.as_ref()?;
+            Some((&restore.backup_ref, &restore.source))
+        });
+        let restoring = in_place.chain(bootstraps).filter_map(|(backup, source)| {
+            let name = backup.as_ref().map(|backup| backup.name.clone());
+            name.or_else(|| source.as_ref()?.artifact.clone())
+        });
+        let restoring = restoring.collect();
+
+        let cluster =
+            clusters.into_iter().find(|it| it.name_any() == schedule.spec.cluster_ref.name);
+        Ok(Self { cluster, store, backups, restoring })
+    }
+
+    fn is_restoring(&self, backup: &MetaStoreBackup) -> bool {
+        let mut names = artifact(backup).into_iter().chain(&backup.metadata.name);
+        names.any(|name| self.restoring.contains(name))
+    }
+}
+
+/// Observes a schedule, creates a backup if one is due, and expires old ones.
+///
+/// # Errors
+/// Fails if a Kubernetes API request fails. The controller retries.
+pub async fn reconcile_schedule_once(
+    schedule: &MetaStoreBackupSchedule,
+    context: &Context,
+) -> anyhow::Result<Requeue> {
+    if schedule.metadata.deletion_timestamp.is_some() {
+        return Ok(Requeue::await_change());
+    }
+
+    let namespace = schedule.namespace().unwrap_or_default();
+    let related = Related::read(context, schedule).await?;
+    let mut observed = observe(context, schedule, &related).await?;
+    let now = Timestamp::now();
+    let mut decision = decide_schedule(&schedule.spec, &observed, now);
+
+    let prune_job = observed.backup_to_prune_after().map(prune_job_name);
+    if let Some(job) = prune_job.as_ref().filter(|_| decision.starts_prune)
+        && let Err(error) = start_prune(context, schedule, &related, job).await
+    {
+        // Report it like a failed Job, which is repeated after the next backup.
+        observed.prune_job = JobState::Failed(format_error_chain(&error));
+        decision = decide_schedule(&schedule.spec, &observed, now);
+    }
+
+    if let Some((name, run_now)) = &decision.new_backup {
+        apply(&context.client, &new_backup(schedule, name, run_now.as_deref(), now)).await?;
+    }
+    // Skip no-op writes, which would needlessly wake this controller.
+    if schedule.status.as_ref() != Some(&decision.status) {
+        let api: Api<MetaStoreBackupSchedule> = context.api(&namespace);
+        write_status(&api, &observed.name, &decision.status).await?;
+    }
+
+    let backups: Api<MetaStoreBackup> = context.api(&namespace);
+    for name in &decision.expired {
+        if !context.leadership.is_held() {
+            break;
+        }
+        let annotations = string_map([(names::EXPIRED_ANNOTATION, "true")]);
+        ignore_not_found(merge_annotations(&backups, name, annotations).await)?;
+    }
+
+    if let (Some(job), JobState::Succeeded(_) | JobState::Failed(_)) =
+        (prune_job, observed.prune_job)
+    {
+        delete_lingering_job(&context.client, &namespace, &job).await?;
+    }
+    Ok(decision.requeue_after.map_or_else(Requeue::await_change, Requeue::requeue))
+}
+
+async fn observe(
+    context: &Context,
+    schedule: &MetaStoreBackupSchedule,
+    related: &Related,
+) -> anyhow::Result<ScheduleObservation> {
+    let (name, namespace) = (schedule.name_any(), schedule.namespace().unwrap_or_default());
+    let cluster = &schedule.spec.cluster_ref.name;
+    let missing = match (&related.cluster, &related.store) {
+        (None, _) => {
+            Some((reasons::CLUSTER_NOT_FOUND, format!("there is no MetaStoreCluster {cluster}")))
+        }
+        (_, None) => {
+            let error = BackupUnavailable::StoreNotFound(schedule.spec.store_ref.name.clone());
+            Some((reasons::STORE_NOT_FOUND, error.to_string()))
+        }
+        _ => None,
+    };
+
+    let maps: Api<ConfigMap> = context.api(&namespace);
+    let identity = maps.get_opt(&names::identity(cluster)).await?;
+    let persisted = identity.as_ref().map(persisted_state::read).transpose()?;
+    let restored = persisted.filter(|persisted| !persisted.predecessors.is_empty());
+
+    // An earlier schedule with this name may have been for another cluster.
+    let own = related.backups.iter().filter(|backup| {
+        backup.labels().get(names::SCHEDULE_LABEL) == Some(&name)
+            && backup.spec.cluster_ref == schedule.spec.cluster_ref
+    });
+    // A backup that may be gone must not displace another.
+    let is_unconfirmed = |backup: &MetaStoreBackup| {
+        backup.status.as_ref().is_some_and(|it| it.unconfirmed && it.phase == JobPhase::Succeeded)
+    };
+    let keeps_all = own.clone().any(is_unconfirmed);
+    let mut observed = ScheduleObservation {
+        in_use: own
+            .clone()
+            .filter(|it| keeps_all || related.is_restoring(it))
+            .map(ResourceExt::name_any)
+            .collect(),
+        generation: schedule.metadata.generation.unwrap_or(0),
+        created_at: schedule.creation_timestamp().map(|time| time.0),
+        run_now: schedule.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
+        status: schedule.status.clone().unwrap_or_default(),
+        backups: own.map(scheduled_backup).collect(),
+        missing,
+        restored_cluster_id: restored.and_then(|it| it.cluster_id).map(|id| format!("{id:x}")),
+        prune_job: JobState::Missing,
+        name,
+    };
+
+    if let Some(job) = observed.backup_to_prune_after().map(prune_job_name) {
+        let read_report = |text: &str| serde_json::from_str(text).map(JobReport::Prune);
+        observed.prune_job =
+            read_job_state(&context.client, &namespace, &job, &uid_of(schedule), read_report)
+                .await?;
+    }
+    Ok(observed)
+}
+
+fn prune_job_name(backup: &str) -> String {
+    format!("{backup}-prune")
+}
+
+/// Starts the Job that applies the retention to earlier backups that have no object.
+async fn start_prune(
+    context: &Context,
+    schedule: &MetaStoreBackupSchedule,
+    related: &Related,
+    job: &str,
+) -> anyhow::Result<()> {
+    let (Some(object), Some(store)) = (&related.cluster, &related.store) else { return Ok(()) };
+    let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
+    let persisted = observed.observation.persisted.unwrap_or_default();
+    let Some(cluster_id) = persisted.cluster_id else { return Ok(()) };
+
+    let (name, namespace) = (&object.name_any(), &schedule.namespace().unwrap_or_default());
+    let directory = format!("{namespace}/{name}");
+    let is_earlier = |path: &&String| {
+        persisted.predecessors.iter().any(|it| path.starts_with(&format!("{directory}/{}/", it.id)))
+    };
+    let referenced = related.backups.iter().filter_map(artifact).chain(&related.restoring);
+    let request = PruneRequest {
+        schedule: schedule.name_any(),
+        retention: schedule.spec.retention.clone(),
+        time_zone: schedule.spec.time_zone.clone(),
+        cluster_id: format!("{cluster_id:x}"),
+        referenced: referenced.filter(is_earlier).cloned().collect(),
+        predecessors: persisted.predecessors.clone(),
+    };
+
+    let platform = &context.platform;
+    let cluster = Cluster {
+        name,
+        namespace,
+        uid: &uid_of(object),
+        spec: &effective.spec,
+        smallest_volume_bytes: None,
+        good_template: None,
+        history_store: None,
+        platform,
+    };
+    let owner = JobOwner {
+        kind: "MetaStoreBackupSchedule",
+        name: &request.schedule,
+        uid: &uid_of(schedule),
+        namespace,
+    };
+    let builder = JobBuilder { owner, pods: &cluster.job_pod_settings(), platform };
+    let directory = RestoreSource::from_artifact(store.clone(), &directory);
+    apply(&context.client, &builder.prune(job, &directory, to_json(&request))).await?;
+    Ok(())
+}
+
+fn artifact(backup: &MetaStoreBackup) -> Option<&String> {
+    backup.status.as_ref()?.artifact.as_ref()
+}
+
+fn is_finished(task: &MetaStoreTask) -> bool {
+    let status = task.status.as_ref();
+    status.is_some_and(|status| status.finished_at.is_some())
+}
+
+fn is_bootstrapped(cluster: &MetaStoreCluster) -> bool {
+    let status = cluster.status.as_ref();
+    status.is_some_and(|status| status.cluster_id.is_some())
+}
+
+fn new_backup(
+    schedule: &MetaStoreBackupSchedule,
+    name: &str,
+    run_now: Option<&str>,
+    now: Timestamp,
+) -> MetaStoreBackup {
+    let spec = schedule.spec.clone();
+    let labels = string_map([
+        (names::SCHEDULE_LABEL, &schedule.name_any()),
+        (names::CLUSTER_LABEL, &spec.cluster_ref.name),
+    ]);
+    let cron_schedule = Schedule::parse(&spec.schedule, &spec.time_zone).ok();
+    let abandoned_at = cron_schedule.and_then(|it| it.next_after(it.next_after(now)?));
+
+    let spec = BackupSpec {
+        cluster_ref: spec.cluster_ref,
+        store_ref: spec.store_ref,
+        verify: spec.verify,
+    };
+    let mut object = MetaStoreBackup::new(name, spec);
+    object.metadata.namespace = schedule.namespace();
+    object.metadata.labels = Some(labels);
+    if let Some(run_now) = run_now {
+        annotate(&mut object.metadata, names::RUN_NOW_ANNOTATION, run_now);
+    }
+    if let Some(time) = abandoned_at {
+        annotate(&mut object.metadata, names::ABANDONED_AT_ANNOTATION, &time.to_string());
+    }
+    object
+}
+
+fn scheduled_backup(backup: &MetaStoreBackup) -> ScheduledBackup {
+    let status = backup.status.clone().unwrap_or_default();
+    let is_stored = status.has_condition(conditions::COMPLETE, "True");
+    let is_verified = status.has_condition(conditions::VERIFIED, "True");
+    // A backup that could not be compared is retried, and the retries must not displace good backups.
+    let is_complete = is_stored && (is_verified || !backup.spec.verify);
+    let taken_at = status.finished_at.as_ref().map(|time| time.0);
+    let created_at = backup.creation_timestamp().map(|time| time.0);
+    ScheduledBackup {
+        record: RetentionCandidate {
+            name: backup.name_any(),
+            taken_at: taken_at.or(created_at).unwrap_or(Timestamp::UNIX_EPOCH),
+            is_complete,
+            has_failed_verification: is_stored && !is_complete,
+            is_verified,
+            cluster_id: status.cluster_id.clone().unwrap_or_default(),
+        },
+        phase: status.phase,
+        run_now: backup.annotations().get(names::RUN_NOW_ANNOTATION).cloned(),
+    }
+}

@@ -1,0 +1,89 @@
+//! Settings that only the state of the cluster can reject, or that apply to existing objects.
+
+use super::lifecycle::{converge, has_voters, three_member_cluster};
+use super::*;
+
+#[tokio::test]
+async fn quota_below_the_data_is_rejected_and_restarts_no_member() {
+    let harness = three_member_cluster().await;
+    let objects =
+        |plural| harness.paths(plural).iter().map(|path| harness.get(path)).collect::<Vec<_>>();
+    let before = objects("statefulsets");
+
+    harness.spec()["config"]["quota"] = json!("8Mi");
+    harness.settle().await;
+    assert_eq!(harness.condition("Accepted"), "False QuotaBelowData");
+    assert_eq!(objects("statefulsets"), before);
+
+    harness.spec()["config"]["quota"] = json!("9Mi");
+    harness.settle().await;
+    assert_eq!(harness.condition("Ready"), "True AsExpected");
+    assert_ne!(objects("statefulsets"), before);
+}
+
+#[tokio::test]
+async fn setting_without_an_effect_is_reported_while_the_rest_applies() {
+    for (change, expected) in [
+        (json!({"storage": {"size": "5Gi"}}), "False VolumesCannotShrink"),
+        (json!({"history": {"storeRef": {"name": "typo"}}}), "False StoreNotFound"),
+    ] {
+        let harness = three_member_cluster().await;
+        merge(&mut harness.spec(), change);
+        harness.spec()["replicas"] = json!(1);
+        converge(&harness, "a scale-in", |world| has_voters(world, 1)).await;
+        assert_eq!([harness.condition("Accepted"), harness.condition("Ready")], [expected; 2]);
+    }
+}
+
+#[tokio::test]
+async fn nothing_starts_until_the_store_to_restore_from_exists() {
+    let harness = Harness::new(Server::default()).await;
+    harness.spec()["bootstrap"] =
+        json!({"restore": {"latestOrEmpty": {"storeRef": {"name": "s"}}}});
+    harness.settle().await;
+    assert_eq!(harness.condition("Accepted"), "False StoreNotFound");
+    assert_eq!(harness.paths("statefulsets"), [""; 0]);
+
+    harness.insert("metastorebackupstores/s", store_object("s", &json!({"gcs": {"bucket": "b"}})));
+    harness.settle().await;
+    assert_eq!(harness.paths("statefulsets").len(), 1);
+}
+
+/// A new backup has the name of the one that the cluster was restored from.
+#[tokio::test]
+async fn bootstrap_is_ignored_once_the_cluster_has_served() {
+    let harness = three_member_cluster().await;
+    harness.world().object_mut("configmaps/c-identity")["data"]["restoredFrom"] =
+        json!("n/c/1/old.db");
+    let mut backup = backup_object("b", "c");
+    backup["status"] = json!({"artifact": "n/c/7777/new.db"});
+    harness.insert("metastorebackups/b", backup);
+
+    harness.spec()["bootstrap"] = json!({"restore": {"backupRef": {"name": "b"}}});
+    harness.spec()["replicas"] = json!(1);
+    converge(&harness, "a scale-in", |world| has_voters(world, 1)).await;
+    assert_eq!(harness.condition("Accepted"), "True AsExpected");
+}
+
+#[tokio::test]
+async fn existing_claims_follow_the_spec_and_keep_foreign_metadata() {
+    let harness = three_member_cluster().await;
+    let path = &harness.paths("persistentvolumeclaims")[0];
+    harness.world().object_mut(path)["metadata"]["labels"]["foreign"] = json!("1");
+    let original = harness.get(path)["metadata"].take();
+
+    for (labels, annotations) in [
+        (json!({"a": "1", "b": "1"}), json!({"c": "1"})),
+        (json!({"a": "2"}), json!({})),
+        (json!({}), json!({})),
+    ] {
+        harness.spec()["storage"] = json!({"labels": labels, "annotations": annotations});
+        harness.settle().await;
+
+        let mut expected = original.clone();
+        merge(&mut expected, json!({"labels": labels, "annotations": annotations}));
+        let mut actual = harness.get(path)["metadata"].take();
+        merge(&mut actual, json!({"annotations": {(names::CUSTOM_METADATA_ANNOTATION): null}}));
+        assert_eq!(actual, expected);
+    }
+}
