@@ -51,11 +51,13 @@ fn a_workflow_runs_every_part_of_the_operator_suite() {
     let (_, defaults) = script.split_once("${PARTS:=").expect("run.sh lists its default parts");
     let defaults: Vec<_> = defaults.split('}').take(1).flat_map(str::split_whitespace).collect();
     let words = workflow_words("e2e.yml");
+    let core = read(Path::new("tests/e2e/operator/core.sh"));
 
     let missing: Vec<_> = files_under("tests/e2e/operator")
         .iter()
         .filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".sh"))
         .filter(|part| *part != "run" && !defaults.contains(part))
+        .filter(|part| !core.contains(&format!("source \"$here/{part}.sh\"")))
         .map(|part| format!("PARTS={part}"))
         .filter(|word| !words.contains(word))
         .collect();

@@ -40,7 +40,7 @@ issue_certificates() {
 {apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: team-ca}, spec: {ca: {secretName: team-ca}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: issued},
- spec: {replicas: 3, storage: {size: 1Gi}, resources: $resources, deletion: {policy: Delete},
+ spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}, deletion: {policy: Delete},
         tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: team-ca}}}}}}
 YAML
     eventually "three members serve" has_converged issued 3

@@ -13,7 +13,7 @@ metadata: {name: busy}
 spec:
   replicas: 3
   storage: {size: 1Gi}
-  resources: $resources
+  pods: {resources: $resources}
   networkPolicy: {clientPodLabels: {app: client}}
   recovery: {memberReplacement: {unhealthyAfter: 60s, maxPerHour: 100}}
 YAML
@@ -35,12 +35,13 @@ the_user_scales() { kubectl scale msc busy --replicas="$(one_of "$1" 3 5)"; }
 the_user_writes_an_invalid_spec() {
     local spec
     spec=$(one_of "$1" '{"image": {"repository": "nowhere"}}' '{"config": {"extraConfig": {"max-txn-ops": "many"}}}' \
-        '{"resources": {"limits": {"memory": "32Mi"}}}' '{"resources": {"limits": {"memory": "30Gi"}}}' \
-        '{"podOverlay": {"spec": {"containers": "none"}}}' '{"storage": {"storageClassName": "nowhere"}}')
+        '{"pods": {"resources": {"requests": {"memory": "8Mi"}, "limits": {"memory": "8Mi"}}}}' \
+        '{"pods": {"resources": {"limits": {"memory": "30Gi"}}}}' \
+        '{"pods": {"overlay": {"spec": {"dnsPolicy": "Nowhere"}}}}' '{"storage": {"storageClassName": "nowhere"}}')
     echo "$spec"
     kubectl patch msc busy --type=merge -p "{\"spec\": $spec}"
     sleep "$2"
-    kubectl patch msc busy --type=merge -p "{\"spec\": {\"image\": null, \"config\": null, \"podOverlay\": null, \"resources\": $resources,
+    kubectl patch msc busy --type=merge -p "{\"spec\": {\"image\": null, \"config\": null, \"pods\": {\"overlay\": null, \"resources\": $resources},
         \"storage\": {\"storageClassName\": null}}}"
 }
 the_user_deletes_an_object() {

@@ -49,7 +49,7 @@ validate_chart() { helm template try "$root/charts/$1" --skip-tests --set "$2" |
 non_default_values() {
     validate_chart metastore-operator 'watch.namespaces={default,kube-system}'
     validate_chart metastore-operator networkPolicy.enabled=true,monitoring.dashboard=true,rbac.aggregateClusterRoles=false
-    validate_chart metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backups.nightly.store.pvc.claimName=backups'
+    validate_chart metastore-cluster 'spec.replicas=5,backups.nightly.schedule=0 3 * * *,backupStore.pvc.claimName=backups'
 }
 step "the API server accepts the charts with non-default values" non_default_values
 third_party_resources() {
@@ -63,7 +63,7 @@ metadata: {name: managed}
 spec:
   replicas: 1
   storage: {size: 1Gi}
-  resources: $resources
+  pods: {resources: $resources}
   tls: {client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: ca, kind: ClusterIssuer}}}}
 YAML
     eventually "the operator requests certificates" output_is 2 eval 'kubectl get certificates.cert-manager.io -o name | wc -l'

@@ -5,6 +5,14 @@
 has_nothing_to_do() { kubectl metastore plan example | grep "nothing to do"; }
 step "the operator has no pending action" eventually "the plan is empty" has_nothing_to_do
 
+# shellcheck source=tests/e2e/operator/manifests.sh
+source "$here/manifests.sh"
+
+enable_archiver() {
+    create_volume_store volume
+    patch_cluster example 3 '{"spec":{"history":{"storeRef":{"name":"volume"}}}}'
+}
+step "the archiver is enabled" enable_archiver
 step "clients write and read" start_clients core-clients https://example:2379
 
 # The namespace denies all ingress, and the operator's NetworkPolicy opens all but the peer port.
@@ -57,7 +65,6 @@ restart_with_quota() {
 step_under_load core-clients "a rolling restart for a new configuration" restart_with_quota
 
 # The schedule starts here, so that its first minute passes during the next step.
-create_claim scheduled >/dev/null
 kubectl apply -f - >/dev/null <<'YAML'
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
@@ -65,7 +72,7 @@ metadata: {name: minutely}
 spec:
   clusterRef: {name: example}
   schedule: "* * * * *"
-  store: {pvc: {claimName: scheduled}}
+  storeRef: {name: volume}
 YAML
 step_under_load core-clients "kill -9 of the leader" kill_member leader
 
@@ -78,6 +85,27 @@ wait_for_backup() {
     eventually "the backup is verified" is_verified "$(cat "$work/backup")"
 }
 step_under_load core-clients "a scheduled backup" wait_for_backup
+
+# By now, a failing liveness probe would have restarted the archiver.
+has_complete_archive() {
+    local revision
+    revision=$(in_shell example metastorectl put archived 1 -w json | jq -e .header.revision)
+    eventually "the archive has revision $revision" is_archived example "$revision"
+    eventually "the archive is verified" output_is_not "" field msc example '{.status.history.lastVerified}'
+    output_is 0 field msc example '{.status.history.gaps}'
+    output_is True condition example BackupHealthy
+    output_is "true 0" kubectl get pods -l metastore.io/cluster=example,app.kubernetes.io/component=history \
+        -o jsonpath='{.items[*].status.containerStatuses[0].ready} {.items[*].status.containerStatuses[0].restartCount}'
+}
+step "the archive has no gaps, and is verified" has_complete_archive
+
+# The API server cannot tell that February has no 30th.
+report_invalid_schedule() {
+    kubectl patch msbs minutely --type=merge -p '{"spec":{"schedule":"0 3 30 2 *"}}'
+    eventually "the cluster reports it" condition_is msc example BackupHealthy "False InvalidSchedule"
+    kubectl delete msbs minutely
+}
+step "an invalid schedule makes the backups unhealthy" report_invalid_schedule
 step_under_load core-clients "defragmentation" timeout "$timeout_seconds" kubectl metastore defrag example --wait
 
 # Live keys fill the store, so the alarm stays until they are deleted.
@@ -85,6 +113,11 @@ has_nospace_alarm() { in_shell example metastorectl alarm list | grep NOSPACE; }
 recover_from_nospace() {
     fill example 'filler/$number'
     eventually "the alarm is raised" has_nospace_alarm
+
+    kubectl patch msc example --type=merge -p '{"spec":{"config":{"quota":"10Mi"}}}'
+    eventually "a quota below the data is rejected" condition_is msc example Accepted "False QuotaBelowData"
+    output_is $((32 << 20)) field msc example '{.status.capacity.quotaBytes}'
+    kubectl patch msc example --type=merge -p '{"spec":{"config":{"quota":"32Mi"}}}'
 
     eventually "the keys are deleted" in_shell example metastorectl del --prefix filler/
     eventually "the operator has disarmed the alarm" has_disarm_event example
@@ -103,5 +136,4 @@ restore_scheduled_backup() {
 step "a cluster is restored from the backup" restore_scheduled_backup
 
 # Later parts use this cluster, and write more.
-kubectl delete msbs minutely >/dev/null
-[ "$PARTS" = core ] || step "the quota is reset" patch_cluster example 3 '{"spec":{"config":null}}'
+[ "$PARTS" = core ] || step "the cluster is reset" patch_cluster example 3 '{"spec":{"config":null,"history":null}}'

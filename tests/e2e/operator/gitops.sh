@@ -2,16 +2,15 @@
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 start_object_store
-git_store="{\"s3\": {\"bucket\": \"backups\", \"endpoint\": \"http://$s3_address\", \"credentialsSecretRef\": {\"name\": \"git-s3\"}}}"
 deploy_git_chart() {
     helm upgrade --install git "$root/charts/metastore-cluster" --wait --timeout "$((2 * timeout_seconds))s" \
         --set "spec.replicas=${git_replicas:=3},spec.storage.size=1Gi,spec.deletion.policy=Delete" \
         --set fullnameOverride=git,spec.recovery.memberReplacement.unhealthyAfter=45s \
-        --values <(echo "{\"spec\": {$production}}") --set-json "spec.bootstrap.restore.latestOrEmpty.store=$git_store" "$@"
+        --values <(echo "{\"spec\": {$production}}") --set spec.bootstrap.restore.latestOrEmpty.storeRef.name=git "$@"
 }
 has_bootstrap_event() { kubectl get events --field-selector involvedObject.name=git,reason=Bootstrapped | grep "$1"; }
 helm_waits() {
-    kubectl create secret generic git-s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
+    create_bucket_store git
     deploy_git_chart
     output_is "$git_replicas/$git_replicas" field msc git '{.status.ready}'
     has_bootstrap_event "default/git has no backup: the cluster starts empty"
@@ -69,7 +68,7 @@ recover_from_total_loss() {
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackup
 metadata: {name: git}
-spec: {clusterRef: {name: git}, store: $git_store}
+spec: {clusterRef: {name: git}, storeRef: {name: git}}
 YAML
     kubectl wait --for=condition=Ready msb/git --timeout="${timeout_seconds}s"
     helm uninstall git --cascade=foreground --wait --timeout "${timeout_seconds}s"

@@ -1,19 +1,17 @@
 # Sourced by run.sh: a history archive in S3, undo, and point-in-time recovery.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
-history_store="{s3: {bucket: backups, prefix: archive, endpoint: \"http://$s3_address\", credentialsSecretRef: {name: history-keys}}}"
 archiver_selector=metastore.io/cluster=ledger,app.kubernetes.io/component=history
 backup_health() { field msc ledger '{.status.conditions[?(@.type=="BackupHealthy")]}' | jq -r '"\(.status) \(.reason): \(.message)"'; }
 backup_health_matches() { local health; health=$(backup_health) && echo "$health" && grep -q "$1" <<<"$health"; }
 ledger_ctl() { in_shell ledger metastorectl "$@"; }
 # put_marker KEY: writes KEY and prints the revision.
 put_marker() { ledger_ctl put "$1" 1 -w json | jq -e .header.revision; }
-is_archived() { [ "$(field msc ledger '{.status.history.revision}')" -ge "$1" ]; }
 # archiving_continues KEY: writes KEY, and checks that it is archived and that the archive has no gaps.
 archiving_continues() {
     local revision
     revision=$(put_marker "$1")
-    eventually "the archive has revision $revision" is_archived "$revision"
+    eventually "the archive has revision $revision" is_archived ledger "$revision"
     eventually "the archive is healthy" backup_health_matches '^True'
     output_is 0 field msc ledger '{.status.history.gaps}'
 }
@@ -21,7 +19,7 @@ archiver_nodes() { kubectl get pods -l "$archiver_selector" -o json | jq -r '.it
 
 start_object_store
 enable_archiving() {
-    kubectl create secret generic history-keys --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
+    create_bucket_store archive
     kubectl apply -f - <<YAML
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
@@ -29,9 +27,9 @@ metadata: {name: ledger}
 spec:
   replicas: 3
   storage: {size: 1Gi}
-  resources: $resources
+  pods: {resources: $resources}
   networkPolicy: {clientPodLabels: {app: checkout}}
-  history: {store: $history_store, interval: 1s}
+  history: {storeRef: {name: archive}, interval: 1s}
 YAML
     eventually "three members serve" has_converged ledger 3
     eventually "the history is archived" backup_health_matches '^True'
@@ -81,8 +79,8 @@ metadata: {name: earlier}
 spec:
   replicas: 1
   storage: {size: 1Gi}
-  resources: $resources
-  bootstrap: {restore: {source: {store: $history_store, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
+  pods: {resources: $resources}
+  bootstrap: {restore: {source: {storeRef: {name: archive}, history: default/ledger, at: "$(cat "$work/restore-point")"}}}
 YAML
     eventually "the restored cluster serves" has_converged earlier 1
     output_is "order 1" value earlier orders/1
@@ -127,7 +125,7 @@ spec:
   clusterRef: {name: ledger}
   restoreInPlace:
     acceptDataLoss: "$(field msc ledger '{.status.clusterID}')"
-    source: {store: $history_store, history: default/ledger, at: "$2"}
+    source: {storeRef: {name: archive}, history: default/ledger, at: "$2"}
 YAML
     eventually "the task has finished" output_is_not "" field mst "$1" '{.status.finishedAt}'
     output_is "$3" field mst "$1" '{.status.phase}'
@@ -140,7 +138,7 @@ restore_to_point_in_time() {
     restore_in_place_at point-in-time "$(cat "$work/restore-point")" Succeeded
     output_is "order 3" value ledger orders/3
     output_is "" value ledger later
-    eventually "writes to the restored cluster are archived" is_archived "$(put_marker restored)"
+    eventually "writes to the restored cluster are archived" is_archived ledger "$(put_marker restored)"
     eventually "the restore is reported as a gap" backup_health_matches '^False HistoryGap'
     kubectl delete job ledger-history-test --ignore-not-found
     kubectl patch msc ledger --subresource=status --type=merge -p '{"status":{"history":{"lastVerified":null}}}'

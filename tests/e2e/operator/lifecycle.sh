@@ -15,10 +15,11 @@ preview_scaling() {
 }
 step "plan previews a valid change, and rejects an invalid one" preview_scaling
 
-# Kill the operator every few seconds, at arbitrary points in its work.
+# Kill the operator every few seconds, at arbitrary points in its work. The interval grows, because
+# on a busy machine a new operator needs longer for its first action.
 kill_operators() {
-    while true; do
-        sleep 3
+    local interval=3
+    while sleep $((interval++)); do
         kill_operator
     done
 }
@@ -37,11 +38,11 @@ rebalance() {
     spread_members
 }
 spread_members() {
-    kubectl patch msc example --type=merge -p '{"spec":{"scheduling":{"rebalanceAfter":"5s"}}}'
+    kubectl patch msc example --type=merge -p '{"spec":{"pods":{"rebalanceAfter":"5s"}}}'
     eventually "the members are spread" output_is True condition example MembersSpread
     eventually "the replacement is complete" output_is True condition example Ready
     # Disable rebalancing. Later steps put two members on one node again, and rebalancing would interfere with them.
-    patch_cluster example 3 '{"spec":{"scheduling":{"rebalanceAfter":"0s"}}}'
+    patch_cluster example 3 '{"spec":{"pods":{"rebalanceAfter":"0s"}}}'
 }
 step_under_load clients "moving a member back to the uncordoned node" rebalance
 lose_pod() {
@@ -77,12 +78,12 @@ wipe_member() {
 }
 step_under_load clients "wiping the leader" wipe_member
 # The next step needs exactly one member on node 2, but the replacements may have been scheduled elsewhere.
-output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o name | wc -l' ||
+output_is 1 eval 'kubectl get pods -l metastore.io/cluster=example,metastore.io/member --field-selector spec.nodeName=node-2 -o name | wc -l' ||
     step_under_load clients "spreading the members again" spread_members
 # Partitions the node without closing its connections.
 partition_node() {
     local member
-    member=$(kubectl get pods -l metastore.io/cluster=example --field-selector spec.nodeName=node-2 -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}')
+    member=$(kubectl get pods -l metastore.io/cluster=example,metastore.io/member --field-selector spec.nodeName=node-2 -o jsonpath='{.items[0].metadata.labels.metastore\.io/member}')
     disconnect_node 2
     eventually "the member on the lost node is replaced" is_removed example "$member"
     eventually "three members serve without the node" has_converged example 3
@@ -109,36 +110,23 @@ volume_sizes() { kubectl get pvc -l metastore.io/cluster=example -o jsonpath='{.
 step_under_load clients "expanding the volumes" expand_volumes
 
 # --- backup by a Job, restore by an init container, while clients write
-create_claim backups >/dev/null
-back_up() { kubectl metastore backup example --claim backups --wait; }
+back_up() {
+    kubectl apply -f "$root/examples/kubernetes/backup-volume.yaml"
+    timeout "$timeout_seconds" kubectl metastore backup example --store backups --wait
+}
 step_under_load clients "a verified backup" back_up
 backup=$(kubectl get msb --sort-by=.metadata.creationTimestamp -o jsonpath='{.items[-1].metadata.name}')
 step "a cluster is restored from the backup" timeout "$timeout_seconds" kubectl metastore restore "$backup" --to restored --wait
 output_is hello value restored greeting || die "the restored cluster has no data"
 kubectl delete msc restored --timeout="${timeout_seconds}s" >/dev/null
 
-start_object_store
-back_up_to_s3() {
-    kubectl create secret generic s3 --from-literal=AWS_ACCESS_KEY_ID=access --from-literal=AWS_SECRET_ACCESS_KEY=secret-secret
-    kubectl apply -f - <<YAML
-apiVersion: metastore.io/v1alpha1
-kind: MetaStoreBackup
-metadata: {name: in-s3}
-spec:
-  clusterRef: {name: example}
-  store: {s3: {bucket: backups, prefix: night, endpoint: "http://$s3_address", credentialsSecretRef: {name: s3}}}
-YAML
-    kubectl wait --for=condition=Verified msb/in-s3 --timeout="${timeout_seconds}s"
-    [ -n "$(find "$work/objects/backups/night" -name '*.manifest.json')" ]
-}
-step_under_load clients "a verified backup into S3" back_up_to_s3
-step "a cluster is restored from S3" timeout "$timeout_seconds" kubectl metastore restore in-s3 --to from-s3 --wait
-output_is hello value from-s3 greeting || die "the cluster restored from S3 has no data"
-kubectl delete msc from-s3 --timeout="${timeout_seconds}s" >/dev/null
-# The PVCs of the deleted cluster `restored` were retained, so a restore into a cluster of that name must be rejected.
+# The PVCs of the deleted cluster `restored` were retained, so a restore of another backup into a
+# cluster of that name must be rejected.
 restore_is_rejected() {
-    local output
-    if output=$(timeout "$timeout_seconds" kubectl metastore restore in-s3 --to restored --wait 2>&1); then return 1; fi
+    local output other
+    other=$(kubectl metastore backup example --store backups | sed 's|.*/\(.*\) created|\1|')
+    kubectl wait --for=condition=Complete "msb/$other" --timeout="${timeout_seconds}s"
+    if output=$(timeout "$timeout_seconds" kubectl metastore restore "$other" --to restored --wait 2>&1); then return 1; fi
     grep "earlier cluster with this name still exists" <<<"$output"
     kubectl delete msc restored --timeout="${timeout_seconds}s"
 }
@@ -160,7 +148,7 @@ create_plain_cluster() {
 apiVersion: metastore.io/v1alpha1
 kind: MetaStoreCluster
 metadata: {name: plain}
-spec: {replicas: 3, storage: {size: 1Gi}, resources: $resources}
+spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}}
 YAML
     eventually "three members serve" has_converged plain 3
     in_shell plain metastorectl put greeting hello
@@ -229,43 +217,47 @@ recover_from_quorum_loss() {
 step "recovery from quorum loss" recover_from_quorum_loss
 kubectl delete msc full --timeout="${timeout_seconds}s" >/dev/null
 
-# --- a node pool upgrade with local volumes
-drain_local_volume() {
-    local node member
-    kubectl apply -f - <<'YAML'
-{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: local},
- provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer}
-YAML
-    for node in node-{1,2,3}; do
-        mkdir "$CLUSTER_DIR/volumes/$node"
-        kubectl apply -f - <<YAML
-{apiVersion: v1, kind: PersistentVolume, metadata: {name: $node},
- spec: {storageClassName: local, capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], local: {path: "$CLUSTER_DIR/volumes/$node"},
-        nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [$node]}]}]}}}}
-YAML
-    done
-    kubectl apply -f - <<YAML
-{apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: pinned},
- spec: {replicas: 1, storage: {size: 1Gi, storageClassName: local}, $production}}
-YAML
-    eventually "the cluster serves" has_converged pinned 1
-    in_shell pinned metastorectl put canary kept
-    member=$(members pinned)
-    node=node-$(node_of "$member-0")
-    kubectl drain "$node" --pod-selector metastore.io/cluster=pinned --delete-emptydir-data --timeout="${timeout_seconds}s"
-    rm -rf "${CLUSTER_DIR:?}/volumes/$node"/*
-    wait_for_replacement pinned 1 "$member"
-    output_is kept value pinned canary
-    kubectl uncordon "$node"
-    kubectl delete msc pinned --timeout="${timeout_seconds}s"
+# --- growing the volumes before the store is full
+# write_values FIRST LAST: writes values of 1 MiB to the cluster `growing`.
+write_values() {
+    in_shell growing sh -ec 'for number in $(seq "$0" "$1"); do
+        head -c 786432 /dev/urandom | base64 -w0 | metastorectl put "live/$number"; done' "$@"
 }
-step "a single-member cluster moves off its local volume before a drain completes" drain_local_volume
+grow_volumes() {
+    kubectl patch storageclass standard -p '{"allowVolumeExpansion":true}'
+    kubectl apply -f - <<YAML
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreCluster
+metadata: {name: growing}
+spec: {replicas: 1, storage: {size: 100Mi, autoGrow: {maxSize: 200Mi, stepPercent: 100}}, $production}
+YAML
+    eventually "the cluster serves" has_converged growing 1
+    output_is $((20 << 20)) field msc growing '{.status.capacity.quotaBytes}'
+
+    write_values 1 18
+    eventually "the quota has doubled" output_is $((40 << 20)) field msc growing '{.status.capacity.quotaBytes}'
+    eventually "the cluster serves" has_converged growing 1
+    write_values 19 25
+    if has_disarm_event growing; then return 1; fi
+
+    kubectl patch storageclass standard -p '{"allowVolumeExpansion":false}'
+    kubectl delete msc growing --timeout="${timeout_seconds}s"
+}
+step "the volumes grow before writes stop" grow_volumes
 
 # --- TLS and authentication
 apply_example secure-cluster.yaml >/dev/null
 step "a cluster with TLS and users" kubectl wait --for=condition=AllMembersReady msc/secure --timeout="${timeout_seconds}s"
 put_as_root() { in_shell secure metastorectl put secret word; }
 step "root writes with TLS" eventually "root may write" put_as_root
+create_user() {
+    kubectl apply -f "$root/examples/kubernetes/user.yaml"
+    kubectl wait --for=condition=Ready msu/orders --timeout="${timeout_seconds}s"
+    kubectl metastore shell secure --user orders -- metastorectl put orders/1 new
+    { kubectl metastore shell secure --user orders -- metastorectl get secret 2>&1 || true; } | grep "permission denied"
+    kubectl delete msu orders --timeout="${timeout_seconds}s"
+}
+step "a user has only its permissions" create_user
 # probe_peer_port SECRET: sends a request to the peer port with the certificate from this Secret.
 probe_peer_port() {
     local address

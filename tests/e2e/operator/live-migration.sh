@@ -1,5 +1,5 @@
 # Sourced by run.sh: kubeadm creates a three-node etcd, which is then live-migrated to MetaStore with the commands
-# and the manifest from docs/live-migration.md.
+# and the manifest from docs/live-migration.md. They assume IPv4.
 # shellcheck shell=bash disable=SC2154 # run.sh sets the variables.
 
 # urls PORT [names]: prints the nodes' URLs, comma-separated. With `names`, each is prefixed with `node-N=`.

@@ -12,8 +12,7 @@ metadata: {name: shop, namespace: $1}
 spec:
   replicas: 3
   storage: {size: 1Gi}
-  resources: $resources
-  pods: {labels: {team: shop}}
+  pods: {resources: $resources, labels: {team: shop}}
   networkPolicy: {clientPodLabels: {app: checkout}}
   tls: {client: {mode: Required, clientAuth: true}, peer: {mode: Required}, issuer: {operatorCA: {}}}
   auth: {enabled: true}
@@ -25,13 +24,18 @@ metadata: {name: backups, namespace: $1}
 spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
 ---
 apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata: {name: backups, namespace: $1}
+spec: {pvc: {claimName: backups}}
+---
+apiVersion: metastore.io/v1alpha1
 kind: MetaStoreBackupSchedule
 metadata: {name: nightly, namespace: $1}
 spec:
   clusterRef: {name: shop}
   schedule: "0 3 * * *"
   immediate: true
-  store: {pvc: {claimName: backups}}
+  storeRef: {name: backups}
 YAML
 }
 last_backup() { kubectl get msbs nightly -n "$1" -o jsonpath='{.status.lastSuccessful}'; }
@@ -72,8 +76,9 @@ expect_rollback() {
 }
 step "a wrong image is rolled back" expect_rollback '{"spec":{"image":{"repository":"nowhere"}}}' '{"spec":{"image":{"repository":""}}}'
 step "a wrong option is rolled back" expect_rollback '{"spec":{"config":{"extraConfig":{"max-txn-ops":"many"}}}}' '{"spec":{"config":{"extraConfig":null}}}'
-step "a memory limit that is too low is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"32Mi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
-step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback '{"spec":{"resources":{"limits":{"memory":"30Gi"}}}}' '{"spec":{"resources":{"limits":{"memory":"1Gi"}}}}'
+memory_limit() { echo '{"spec":{"pods":{"resources":{"requests":{"memory":"8Mi"},"limits":{"memory":"'"$1"'"}}}}}'; }
+step "a memory limit that is too low is rolled back" expect_rollback "$(memory_limit 8Mi)" "$(memory_limit 1Gi)"
+step "a Pod that the ResourceQuota rejects is rolled back" expect_rollback "$(memory_limit 30Gi)" "$(memory_limit 1Gi)"
 
 revert_unknown_storage_class() {
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":"nowhere"}}}'
@@ -81,7 +86,7 @@ revert_unknown_storage_class() {
     eventually "a new member waits for its PVC to be bound" output_is 1 count_invalid_pvcs
     kubectl patch msc shop --type=merge -p '{"spec":{"storage":{"storageClassName":null}}}'
     eventually "the invalid PVC is gone" output_is 0 count_invalid_pvcs
-    eventually "the operator has nothing to do" output_is False condition shop Progressing
+    eventually "the operator has nothing to do" output_is False condition shop Reconciling
 }
 step "a wrong storage class is reverted" revert_unknown_storage_class
 

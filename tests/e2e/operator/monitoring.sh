@@ -58,20 +58,18 @@ create_monitored_clusters() {
     helm upgrade metastore-operator "$root/charts/metastore-operator" --namespace metastore-system --reuse-values --wait \
         --set monitoring.podMonitor=true,monitoring.prometheusRule=true,monitoring.labels.release=stack
     kubectl create namespace neighbour
+    create_volume_store monitored
     kubectl apply -f - <<YAML
-{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: monitored},
- spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
----
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd},
  spec: {storage: {size: 1Gi}, $production, networkPolicy: {clientPodLabels: {app: checkout}},
-        history: {store: {pvc: {claimName: monitored}}}}}
+        history: {storeRef: {name: monitored}}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: etcd, namespace: neighbour},
  spec: {replicas: 1, storage: {size: 1Gi}}}
 YAML
     eventually "three members serve" has_converged etcd 3
     kubectl wait -n neighbour --for=condition=Available msc/etcd --timeout="${timeout_seconds}s"
-    timeout "$timeout_seconds" kubectl metastore backup etcd --claim monitored --wait
+    timeout "$timeout_seconds" kubectl metastore backup etcd --store monitored --wait
     configure_prometheus
 }
 step "two namespaces have a cluster of the same name" create_monitored_clusters

@@ -10,6 +10,7 @@
 #                            The default is all of them except `chaos`
 #   PARTS=chaos MINUTES=60   random user errors and infrastructure faults. SEED=N replays them
 #   IP_FAMILY=ipv6           an IPv6-only cluster
+#   SEED=N                   replays the objects that `isolation` generates
 #   KEEP=1                   leaves the cluster running for inspection
 #   REPORT=FILE              writes a table of the write downtime during each operation
 #   TIMEOUT_FACTOR=2         multiplies all timeouts, for a busy machine
@@ -19,7 +20,7 @@ here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 source "$here/../suite.sh"
 # A directory for this run alone, so that it never removes another cluster.
 CLUSTER_DIR=$(mktemp --dry-run "${XDG_CACHE_HOME:-$HOME/.cache}/metastore/operator-test-XXXXXX")
-: "${PARTS:=core lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}"
+: "${PARTS:=core isolation recovery node-pool lifecycle misconfiguration history charts gitops cert-manager monitoring live-migration}"
 cluster_scripts=$root/tests/e2e/cluster
 
 # --- prerequisites
@@ -139,7 +140,7 @@ YAML
 # The resources of every member.
 resources='{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"cpu": "2", "memory": "1Gi"}}'
 # A cluster's spec in production: limits, mutual TLS and authentication.
-production='"resources": '$resources', "auth": {"enabled": true},
+production='"pods": {"resources": '$resources'}, "auth": {"enabled": true},
   "tls": {"client": {"mode": "Required", "clientAuth": true}, "issuer": {"operatorCA": {}}}'
 production=${production//$'\n'/}
 # create_pod NAME CONTAINER [SPEC]: a Pod that the namespace admits, with extra container and spec fields.
@@ -163,6 +164,11 @@ apply_example() {
 
 members() { field msc "$1" '{.status.members[*].name}'; }
 condition() { field msc "$1" "{.status.conditions[?(@.type==\"$2\")].status}"; }
+# condition_is KIND NAME TYPE "STATUS REASON"
+condition_is() {
+    kubectl get "$1" "$2" -o json | jq -e --arg type "$3" --arg expected "$4" '
+        .status.conditions[] | select(.type == $type) | debug | "\(.status) \(.reason)" == $expected'
+}
 
 # has_converged CLUSTER N: whether the cluster has N ready, up-to-date members, according to both the operator and the
 # kubelets.
@@ -225,26 +231,70 @@ fill() {
         done
         echo "the store is not full: $output"; exit 1'
 }
+# is_archived CLUSTER REVISION
+is_archived() { [ "$(field msc "$1" '{.status.history.revision}')" -ge "$2" ]; }
 has_disarm_event() { kubectl get events.events.k8s.io -o json | jq -e --arg name "$1" 'any(.items[]; .reason == "Disarm" and .regarding.name == $name)'; }
-# create_claim NAME
-create_claim() {
-    kubectl apply -f - <<<"{\"apiVersion\": \"v1\", \"kind\": \"PersistentVolumeClaim\", \"metadata\": {\"name\": \"$1\"},
-        \"spec\": {\"accessModes\": [\"ReadWriteOnce\"], \"resources\": {\"requests\": {\"storage\": \"1Gi\"}}}}"
+# create_volume_store NAME: a backup store on a new PVC.
+create_volume_store() {
+    kubectl apply -f - <<YAML
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata: {name: $1}
+spec: {pvc: {claimName: $1}}
+YAML
 }
 # The serial number of the certificate that a member presents.
 certificate_serial() {
     # The handshake may fail without a client certificate, but the server has sent its certificate by then.
     { openssl s_client -connect "$(pod_address "$1" 2379)" </dev/null 2>/dev/null || true; } | openssl x509 -noout -serial
 }
-# A local S3 server with the bucket `backups`.
+# A local S3 server with the bucket `backups`, and a certificate from a private CA.
 s3_address=$(host_port "$HOST_IP" 17070)
 start_object_store() {
     [ -z "${object_store_pid:-}" ] || return 0
     local stores
     stores=$(tests/tools/install-stores.sh versitygw | tail -n 1)
     mkdir -p "$work/objects/backups"
-    ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" posix "$work/objects" >>"$work/s3.log" 2>&1 &
+    ensure_certificate s3-ca s3 /CN=s3 "IP:$HOST_IP"
+    ROOT_ACCESS_KEY=access ROOT_SECRET_KEY=secret-secret "$stores/versitygw" --port "$s3_address" \
+        --cert "$PKI/s3.crt" --key "$PKI/s3.key" posix "$work/objects" >>"$work/s3.log" 2>&1 &
     object_store_pid=$!
+}
+# create_bucket_store NAME: an encrypted backup store under the prefix NAME of that bucket.
+create_bucket_store() {
+    kubectl apply -f - <<YAML
+apiVersion: v1
+kind: Secret
+metadata: {name: s3}
+stringData: {AWS_ACCESS_KEY_ID: access, AWS_SECRET_ACCESS_KEY: secret-secret}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: s3-ca}
+data: {ca.crt: $(base64 -w0 "$PKI/s3-ca.crt")}
+---
+apiVersion: v1
+kind: Secret
+metadata: {name: backup-key}
+stringData: {age.key: AGE-SECRET-KEY-1DAHXC7FQVEHHYGR5DPJJQAR9WD68XGR0VCSX6ET5V9EHGMMJV5SSEPUJFF}
+---
+apiVersion: metastore.io/v1alpha1
+kind: MetaStoreBackupStore
+metadata: {name: $1}
+spec:
+  s3:
+    bucket: backups
+    prefix: $1
+    endpoint: "https://$s3_address"
+    credentialsSecretRef: {name: s3}
+    caSecretRef: {name: s3-ca}
+  encryptionKeyRef: {name: backup-key}
+YAML
 }
 
 # --- the Kubernetes cluster

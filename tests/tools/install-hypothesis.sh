@@ -1,0 +1,23 @@
+#!/usr/bin/env bash
+# Installs hypothesis-jsonschema, which generates values from JSON schemas, from PyPI into the cache
+# directory, once. Prints the directory of its `python`.
+set -euo pipefail
+
+HYPOTHESIS_VERSION=6.155.2
+JSONSCHEMA_VERSION=0.23.1
+
+source "$(dirname "${BASH_SOURCE[0]}")/common.sh"
+cache=${XDG_CACHE_HOME:-$HOME/.cache}/metastore/hypothesis-$HYPOTHESIS_VERSION-$JSONSCHEMA_VERSION
+
+mkdir -p "$cache"
+exec 9>"$cache/lock"
+flock 9
+if [ ! -e "$cache/complete" ]; then
+    say "installing hypothesis-jsonschema $JSONSCHEMA_VERSION"
+    python3 -c 'import ensurepip' 2>/dev/null || apt_install python3 python3-venv
+    python3 -m venv --clear "$cache/venv" >&2
+    "$cache/venv/bin/pip" install --quiet --disable-pip-version-check \
+        "hypothesis==$HYPOTHESIS_VERSION" "hypothesis-jsonschema==$JSONSCHEMA_VERSION" >&2
+    touch "$cache/complete"
+fi
+echo "$cache/venv/bin"
