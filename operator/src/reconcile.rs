@@ -361,15 +361,21 @@ pub fn should_write_counters(metadata: &ObjectMeta, now: Timestamp) -> bool {
 /// Whether an immediate retry would fail too: the API server rejected the request, or a conflicting object exists.
 fn is_permanent_failure(action: &Action, error: &anyhow::Error) -> bool {
     match error.chain().find_map(|cause| cause.downcast_ref()) {
-        Some(kube::Error::Api(status)) => [400, 403, 422].contains(&status.code),
+        Some(kube::Error::Api(status)) => [400, 422].contains(&status.code) || is_denied(status),
         Some(_) => false,
         None => *action == Action::ApplySharedObjects,
     }
 }
 
+/// For up to 30 s after a CRD is installed, admission fails with 403 because it does not know the kind
+/// of an owner yet. That is not a denial.
+fn is_denied(status: &kube::core::Status) -> bool {
+    status.code == 403 && !status.message.contains("cannot find RESTMapping")
+}
+
 fn to_reconcile_failure(error: &anyhow::Error) -> ReconcileFailure {
     let forbidden = error.chain().find_map(|cause| match cause.downcast_ref() {
-        Some(kube::Error::Api(status)) if status.code == 403 => Some(status.message.clone()),
+        Some(kube::Error::Api(status)) if is_denied(status) => Some(status.message.clone()),
         _ => None,
     });
     ReconcileFailure { message: format_error_chain(error), forbidden }
