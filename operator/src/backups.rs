@@ -133,16 +133,14 @@ pub async fn reconcile_backup_once(
     let schedule = backup.labels().get(names::SCHEDULE_LABEL).cloned();
 
     let awaited_purpose = awaited_job(&status, is_expired, schedule.is_some());
+    let store_name = &backup.spec.store_ref.name;
     let (cluster, store) = match awaited_purpose {
         Some(_) => (
             clusters.get_opt(&backup.spec.cluster_ref.name).await?,
-            context.backup_store(&namespace, &backup.spec.store_ref.name).await?,
+            context.backup_store(&namespace, store_name).await?,
         ),
-        None => (None, None),
+        None => (None, Err(BackupUnavailable::StoreNotFound(store_name.clone()))),
     };
-    let store = store.ok_or_else(|| {
-        BackupUnavailable::StoreNotFound(backup.spec.store_ref.name.clone()).to_string()
-    });
     let uid = uid_of(backup);
     let job = match awaited_purpose {
         Some(purpose) => {
@@ -161,7 +159,7 @@ pub async fn reconcile_backup_once(
     };
     let cluster = cluster.as_ref().zip(spec.as_ref());
 
-    let source = store.as_ref().map_err(|message| (reasons::STORE_NOT_FOUND, message.clone()));
+    let source = store.as_ref().map_err(|error| (error.reason(), error.to_string()));
     let observed = BackupObservation {
         generation: backup.metadata.generation.unwrap_or(0),
         is_expired,
@@ -186,7 +184,8 @@ pub async fn reconcile_backup_once(
         BackupAction::StartJob { purpose, artifact, member } => {
             let origin = spec.as_ref().map(|spec| backup_origin(backup, spec, persisted));
             let start = async {
-                let source = RestoreSource::from_artifact(store?, artifact);
+                let store = store.map_err(|error| error.to_string())?;
+                let source = RestoreSource::from_artifact(store, artifact);
                 let job =
                     build_job(context, &observed, *purpose, &source, cluster.zip(origin), member);
                 apply(&context.client, &job).await.map_err(|error| error_text(&error))
@@ -226,7 +225,8 @@ fn backup_origin(
     let abandoned_at = backup.annotations().get(names::ABANDONED_AT_ANNOTATION);
     BackupOrigin {
         schedule: backup.labels().get(names::SCHEDULE_LABEL).cloned(),
-        abandoned_at: abandoned_at.and_then(|time| time.parse().ok()),
+        // An unreadable time must not allow pruning.
+        abandoned_at: abandoned_at.map(|time| time.parse().unwrap_or(Timestamp::MAX)),
         needs_verification: backup.spec.verify,
         predecessors: persisted.unwrap_or_default().predecessors,
         settings: restore_settings(spec),

@@ -9,7 +9,7 @@ use kube::core::DeserializeGuard;
 use kube::runtime::events::Recorder;
 use kube::{Api, Client, Resource};
 use metastore_operator_api::{BackupStore, MetaStoreBackupStore};
-use metastore_operator_core::{Backoff, ClusterName, RolloutLimiter};
+use metastore_operator_core::{Backoff, BackupUnavailable, ClusterName, RolloutLimiter};
 use metastore_operator_resources::{Capabilities, PlatformSettings};
 use parking_lot::Mutex;
 
@@ -49,20 +49,22 @@ impl Context {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Returns the spec of a MetaStoreBackupStore, or `None` if it does not exist or cannot be decoded.
+    /// Returns the spec of a MetaStoreBackupStore, or why it cannot be used.
     pub(crate) async fn backup_store(
         &self,
         namespace: &str,
         name: &str,
-    ) -> kube::Result<Option<BackupStore>> {
+    ) -> kube::Result<Result<BackupStore, BackupUnavailable>> {
         let api: Api<DeserializeGuard<MetaStoreBackupStore>> = self.api(namespace);
-        let Some(DeserializeGuard(store)) = api.get_opt(name).await? else { return Ok(None) };
 
-        let kind = MetaStoreBackupStore::kind(&());
-        let store = store.inspect_err(
-            |error| tracing::warn!(%kind, namespace, name, %error, "cannot decode an object"),
-        );
-        Ok(store.ok().map(|store| store.spec))
+        Ok(match api.get_opt(name).await? {
+            None => Err(BackupUnavailable::StoreNotFound(name.to_owned())),
+            Some(DeserializeGuard(Ok(store))) => Ok(store.spec),
+            Some(DeserializeGuard(Err(invalid))) => Err(BackupUnavailable::StoreUndecodable {
+                name: name.to_owned(),
+                error: invalid.error,
+            }),
+        })
     }
 
     /// Drops the metrics and backoff state of a deleted cluster, and stops counting it toward

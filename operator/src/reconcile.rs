@@ -244,7 +244,7 @@ pub(crate) async fn observe_cluster(
     let spec_context = children.spec_context();
     // A rollback does not affect `history`.
     let history_store = match &object.spec.history {
-        Some(history) => context.backup_store(&name.0, &history.store_ref.name).await?,
+        Some(history) => context.backup_store(&name.0, &history.store_ref.name).await?.ok(),
         None => None,
     };
 

@@ -51,7 +51,7 @@ pub(crate) fn schedules_controller(
 /// The objects in a schedule's namespace that its decisions depend on.
 struct Related {
     cluster: Option<MetaStoreCluster>,
-    store: Option<BackupStore>,
+    store: Result<BackupStore, BackupUnavailable>,
     /// The backups of all clusters and schedules.
     backups: Vec<MetaStoreBackup>,
     /// The names and artifacts of the backups that are being restored.
@@ -155,10 +155,7 @@ async fn observe(
         (None, _) => {
             Some((reasons::CLUSTER_NOT_FOUND, format!("there is no MetaStoreCluster {cluster}")))
         }
-        (_, None) => {
-            let error = BackupUnavailable::StoreNotFound(schedule.spec.store_ref.name.clone());
-            Some((reasons::STORE_NOT_FOUND, error.to_string()))
-        }
+        (_, Err(error)) => Some((error.reason(), error.to_string())),
         _ => None,
     };
 
@@ -214,7 +211,7 @@ async fn start_prune(
     related: &Related,
     job: &str,
 ) -> anyhow::Result<()> {
-    let (Some(object), Some(store)) = (&related.cluster, &related.store) else { return Ok(()) };
+    let (Some(object), Ok(store)) = (&related.cluster, &related.store) else { return Ok(()) };
     let (effective, observed) = observe_cluster(context, object, Timestamp::now()).await?;
     let persisted = observed.observation.persisted.unwrap_or_default();
     let Some(cluster_id) = persisted.cluster_id else { return Ok(()) };

@@ -39,9 +39,8 @@ pub(crate) async fn observe(
     let active = schedules.iter().filter(|schedule| !schedule.spec.suspend);
     let stores: BTreeSet<_> = active.map(|schedule| &schedule.spec.store_ref.name).collect();
     for name in stores {
-        if context.backup_store(namespace, name).await?.is_none() {
-            let message = BackupUnavailable::StoreNotFound(name.clone()).to_string();
-            observed.schedule_problem = Some((reasons::STORE_NOT_FOUND, message));
+        if let Err(error) = context.backup_store(namespace, name).await? {
+            observed.schedule_problem = Some((error.reason(), error.to_string()));
         }
     }
     Ok(observed)
@@ -234,9 +233,6 @@ pub(crate) async fn resolve_source(
         }
     };
 
-    let name = &source.store_ref.name;
-    let store = context.backup_store(namespace, name).await?;
-    Ok(store
-        .map(|store| source.resolve(store))
-        .ok_or_else(|| BackupUnavailable::StoreNotFound(name.clone())))
+    let store = context.backup_store(namespace, &source.store_ref.name).await?;
+    Ok(store.map(|store| source.resolve(store)))
 }

@@ -252,6 +252,24 @@ pub enum BackupUnavailable {
     /// The named MetaStoreBackupStore does not exist.
     #[error("there is no MetaStoreBackupStore {0}")]
     StoreNotFound(String),
+    /// The named MetaStoreBackupStore exists, but the operator cannot read its spec.
+    #[error("the MetaStoreBackupStore {name} cannot be decoded: {error}")]
+    StoreUndecodable {
+        /// Name of the store.
+        name: String,
+        /// The decoder's message.
+        error: String,
+    },
+}
+
+impl BackupUnavailable {
+    /// Returns the reason for a condition that reports this.
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::StoreNotFound(_) => metastore_operator_api::conditions::reasons::STORE_NOT_FOUND,
+            _ => metastore_operator_api::conditions::reasons::INVALID_SPEC,
+        }
+    }
 }
 
 /// The observed state of an in-place restore task.

@@ -4,7 +4,7 @@ use metastore_operator_api::conditions::reasons;
 use metastore_operator_api::{ClusterSpec, names};
 
 use crate::capacity::{FULL_PERCENT, capacity};
-use crate::observation::{BackupUnavailable, MemberPhase, Observation};
+use crate::observation::{MemberPhase, Observation};
 use crate::schedule::Schedule;
 use crate::version::{Version, is_version_change_allowed};
 
@@ -69,11 +69,7 @@ fn bootstrap_backup_error(
             let is_bootstrapped = persisted.is_some_and(|persisted| {
                 persisted.cluster_id.is_some() || persisted.restore.is_some()
             });
-            let reason = match error {
-                BackupUnavailable::StoreNotFound(_) => reasons::STORE_NOT_FOUND,
-                _ => reasons::INVALID_SPEC,
-            };
-            return (!is_bootstrapped).then(|| (reason, error.to_string()));
+            return (!is_bootstrapped).then(|| (error.reason(), error.to_string()));
         }
     };
 

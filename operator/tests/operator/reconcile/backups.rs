@@ -87,6 +87,18 @@ async fn backups_are_healthy_only_with_a_working_schedule_and_a_verified_backup(
 }
 
 #[tokio::test]
+async fn an_undecodable_store_is_not_reported_as_missing() {
+    let harness = three_member_cluster().await;
+    add_schedule(&harness);
+    let name = harness.get(SCHEDULE)["spec"]["storeRef"]["name"].take();
+    let store = format!("metastorebackupstores/{}", name.as_str().unwrap());
+    harness.world().object_mut(&store)["spec"] = json!({"s3": 7});
+
+    harness.pass().await;
+    assert_eq!(harness.condition("BackupHealthy"), "False InvalidSpec");
+}
+
+#[tokio::test]
 async fn schedule_creates_no_backup_without_its_cluster_and_store() {
     let harness = Harness::new(Server::default()).await;
     for (change, expected, backups) in [
