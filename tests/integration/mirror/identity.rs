@@ -544,6 +544,9 @@ async fn an_endpoint_that_cannot_be_verified_is_reported_unless_it_is_down() {
         wait_for_status(&cluster, &[&problem]).await;
         assert_ctl_fails(&cluster, &["cutover"], &problem);
 
+        // The kernel of a frozen process still accepts connections.
+        other.pause();
+        retry_ctl(&cluster, &["cutover", "--dry-run"]).await;
         other.kill();
         retry_ctl(&cluster, &["cutover"]).await;
     })

@@ -18,6 +18,7 @@ use metastore_network::tls::ClientTls;
 use metastore_proto::etcdserverpb::AuthEnableResponse;
 use metastore_proto::retry::is_idempotent;
 use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tonic::body::Body;
@@ -178,6 +179,25 @@ impl Endpoint {
     pub async fn probe(&self) -> bool {
         let probe = request(rpc::HEALTH_CHECK.path(), &HeaderMap::new(), Body::empty());
         matches!(tokio::time::timeout(PROBE_TIMEOUT, self.connection.send(probe)).await, Ok(Ok(_)))
+    }
+
+    /// Whether a process reacts to a new connection, if only by closing it.
+    pub(crate) async fn responds(&self) -> bool {
+        /// The connection preface of HTTP/2, with an empty SETTINGS frame.
+        const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+        let without_tls = Target { tls: None, ..self.target.clone() };
+        let exchange = async {
+            let mut stream = without_tls.connect().await?;
+            stream.write_all(PREFACE).await?;
+            stream.read(&mut [0]).await
+        };
+
+        match tokio::time::timeout(PROBE_TIMEOUT, exchange).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => !self.target.is_absent(&error),
+            Err(_) => false,
+        }
     }
 
     /// Describes the evidence that a server is at the endpoint. Returns `None` only if connections

@@ -202,6 +202,15 @@ impl Cluster {
         futures::future::join_all(checks).await
     }
 
+    /// Whether a process at the endpoint `name` reacts to a new connection, if only by closing it.
+    pub async fn responds(&self, name: &str) -> bool {
+        let endpoints = self.0.endpoints.load_full();
+        match endpoints.iter().find(|endpoint| endpoint.name == name) {
+            Some(endpoint) => endpoint.responds().await,
+            None => false,
+        }
+    }
+
     /// Describes the evidence that a server is at the endpoint `name`. Returns `None` only if
     /// connections are refused or time out, or if the host is unknown or unreachable.
     pub async fn sign_of_life(&self, name: &str) -> Option<String> {

@@ -71,10 +71,10 @@ impl Mirror {
         let is_stall = wrong_cluster.is_some() && !check.has_usable_endpoint;
         let has_usable_endpoint = check.has_usable_endpoint;
 
-        // A member of the source may be down while others work. A server that is there, but
-        // cannot be verified, may belong to another cluster.
+        // A member of the source may be down or frozen while others work. A server that responds,
+        // but cannot be verified, may belong to another cluster.
         let errors = check.errors.iter().map(|(endpoint, error)| async move {
-            let is_problem = !has_usable_endpoint || self.source.is_present(endpoint).await;
+            let is_problem = !has_usable_endpoint || self.source.responds(endpoint).await;
             is_problem.then(|| format!("{endpoint}: {error}"))
         });
         let errors = join_all(errors).await.into_iter().flatten();

@@ -230,9 +230,9 @@ impl SourceCluster {
         check
     }
 
-    /// Whether a server is at this endpoint, even if it only returns errors or is stalled.
-    pub(crate) async fn is_present(&self, endpoint: &str) -> bool {
-        self.cluster.sign_of_life(endpoint).await.is_some()
+    /// Whether a server responds at this endpoint, even if only with errors.
+    pub(crate) async fn responds(&self, endpoint: &str) -> bool {
+        self.cluster.responds(endpoint).await
     }
 
     /// Remembers the client URLs of the source's members, because the endpoints may omit some.
