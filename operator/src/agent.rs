@@ -17,7 +17,7 @@ use metastore_operator_core::{
 };
 use metastore_operator_resources::BACKUP_VOLUME_DIR;
 use object_store::ObjectStore;
-use object_store::path::Path as StorePath;
+
 use serde::Deserialize;
 use tokio::io::AsyncWriteExt;
 
@@ -483,9 +483,8 @@ pub async fn bootstrap_artifact(
         if let Some(artifact) = latest_artifact(store, directory).await? {
             return Ok(Some(artifact));
         }
-        let archive = StorePath::from(format!("{directory}/{}", names::HISTORY));
-        // The archive's data is in subdirectories. Top-level files may exist before the cluster has bootstrapped.
-        if !store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty() {
+        if backup_store::has_archive(store, directory).await? {
+            let archive = format!("{directory}/{}", names::HISTORY);
             bail!(
                 "{directory} has a history archive but no backup: restore it with \
                  bootstrap.restore.source.history, or delete {archive} from the store"

@@ -97,6 +97,16 @@ pub async fn list_clusters(store: &dyn ObjectStore) -> anyhow::Result<Vec<String
     Ok(clusters)
 }
 
+/// Whether the directory `<namespace>/<cluster>` has a history archive.
+///
+/// # Errors
+/// Fails if the store is unreadable.
+pub async fn has_archive(store: &dyn ObjectStore, directory: &str) -> anyhow::Result<bool> {
+    let archive = Path::from(format!("{directory}/{}", names::HISTORY));
+    // The archive's data is in subdirectories. Top-level files may exist before the cluster has bootstrapped.
+    Ok(!store.list_with_delimiter(Some(&archive)).await?.common_prefixes.is_empty())
+}
+
 /// Lists the complete backups in the directory `<namespace>/<cluster>`. An entry is an error if its
 /// manifest is unreadable.
 ///

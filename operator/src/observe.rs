@@ -223,6 +223,11 @@ pub(crate) async fn observe(
         min_revision: record.min_revision,
         is_latest_or_empty: false,
     });
+    let restore = in_place.or(bootstrap_restore.and_then(Result::ok));
+    if let Some(restore) = &restore {
+        members::mark_outdated_restores(&mut observation.members, sets, restore);
+    }
+
     // StatefulSets lose their owner reference when the MetaStoreCluster is deleted with `--cascade=orphan`.
     let orphaned_stateful_sets = sets.iter().filter(|set| set.owner_references().is_empty());
     let orphaned_stateful_sets: Vec<_> =
@@ -248,7 +253,7 @@ pub(crate) async fn observe(
         orphaned_stateful_sets,
         claim_patches,
         history_store: cluster.history_store.cloned(),
-        restore: in_place.or(bootstrap_restore.and_then(Result::ok)),
+        restore,
     })
 }
 

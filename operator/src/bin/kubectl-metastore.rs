@@ -12,7 +12,7 @@ use anyhow::{Context as _, anyhow, bail};
 use clap::{Args, Parser, Subcommand};
 use jiff::Timestamp;
 use k8s_openapi::NamespaceResourceScope;
-use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Node, PersistentVolumeClaim, Pod, Secret, Service};
 use kube::api::{Api, ListParams, Patch, PatchParams, PostParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::core::DeserializeGuard;
@@ -45,7 +45,11 @@ const OPERATOR_LABEL: &str = "app.kubernetes.io/name=metastore-operator";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
 /// The keys of a credentials Secret that are used on this machine. Others could name local files.
-const CREDENTIAL_KEYS: [&str; 6] = [
+const CREDENTIAL_KEYS: [&str; 10] = [
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+    "GOOGLE_ALLOW_HTTP",
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
     "AWS_SESSION_TOKEN",
@@ -810,7 +814,15 @@ impl Plugin {
         };
 
         let (mut backups, mut code) = (Vec::new(), ExitCode::SUCCESS);
+        let mut has_archive = false;
         for cluster in clusters {
+            if backup_store::has_archive(&*store, &cluster).await? {
+                has_archive = true;
+                eprintln!(
+                    "Note: {cluster} has a history archive, which is probably newer than any backup. \
+                     Restore it with bootstrap.restore.source.history."
+                );
+            }
             for backup in backup_store::list_backups(&*store, &cluster).await? {
                 match backup {
                     Ok(backup) => backups.push(backup),
@@ -822,7 +834,8 @@ impl Plugin {
             }
         }
         if backups.is_empty() {
-            eprintln!("No backup found in {name}. Check its bucket and prefix.");
+            let advice = if has_archive { "" } else { " Check its bucket and prefix." };
+            eprintln!("No backup found in {name}.{advice}");
             return Ok(code);
         }
 
@@ -914,7 +927,29 @@ impl Plugin {
         Ok((backup.spec.cluster_ref.name, spec.restored_from(backup_ref, None)))
     }
 
+    /// Fails unless a cluster with this name would start from the backup. It would prefer any
+    /// volumes that it finds.
+    async fn check_name_is_unused(&self, name: &str) -> anyhow::Result<()> {
+        if self.clusters().get_opt(name).await?.is_some() {
+            bail!(
+                "metastorecluster/{name} exists: choose another name, or restore with --in-place"
+            );
+        }
+
+        let selector = format!("{}={name}", names::CLUSTER_LABEL);
+        let parameters = ListParams::default().labels(&selector);
+        if !self.api::<PersistentVolumeClaim>().list(&parameters).await?.items.is_empty() {
+            bail!(
+                "data from an earlier cluster with this name still exists. Choose another name, or \
+                 delete that data with `kubectl delete pvc,configmap -n {} -l {selector}`",
+                self.namespace
+            );
+        }
+        Ok(())
+    }
+
     async fn restore(&self, options: &Restore, to: &str) -> anyhow::Result<()> {
+        self.check_name_is_unused(to).await?;
         let (original, spec) = self.restored_spec(options).await?;
 
         // Only warn, because the user may have issued the certificates for both clusters.

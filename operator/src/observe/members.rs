@@ -12,7 +12,7 @@ use metastore_operator_core::{
     MemberObservation, MemberPhase, PodObservation, Probe, RestoreReport, StorageState,
 };
 use metastore_operator_resources::{
-    CONFIG_FILE, Cluster, MemberStart, config_file, initial_cluster_for_new_member,
+    CONFIG_FILE, Cluster, MemberStart, SeedRestore, config_file, initial_cluster_for_new_member,
 };
 
 use super::Children;
@@ -64,6 +64,23 @@ pub(crate) fn member(
         probe: Probe::Skipped,
         storage: StorageState::Unknown,
         name,
+    }
+}
+
+/// Gives a member an outdated template hash if it is restoring with an earlier spec of the backup
+/// store. The user has probably corrected the store because the restore fails.
+pub(crate) fn mark_outdated_restores(
+    members: &mut [MemberObservation],
+    sets: &[StatefulSet],
+    restore: &SeedRestore,
+) {
+    let store_hash = restore.store_hash();
+    for member in members.iter_mut().filter(|member| member.phase == MemberPhase::Bootstrapping) {
+        let set = sets.iter().find(|set| set.name_any() == member.name);
+        let hash = set.and_then(|set| set.annotations().get(names::STORE_HASH_ANNOTATION));
+        if hash.is_some_and(|hash| *hash != store_hash) {
+            member.template_hash = names::RESTORING_HASH_PREFIX.to_owned();
+        }
     }
 }
 

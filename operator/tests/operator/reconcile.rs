@@ -510,7 +510,15 @@ async fn handle(server: &Arc<Server>, request: Request) -> Response {
     }
     if parts.method == Method::GET {
         let Some(name) = segments.get(1) else {
-            return axum::Json(server.list(segments[0])).into_response();
+            let mut list = server.list(segments[0]);
+            // Everything in the world belongs to the cluster `c`, unless it says otherwise.
+            let selected = parts.uri.query().and_then(|query| query.split_once("cluster%3D"));
+            let selected = selected.and_then(|(_, rest)| rest.split(['&', '%']).next());
+            if let Some(cluster) = selected.filter(|cluster| *cluster != "c") {
+                let items = list["items"].as_array_mut().unwrap();
+                items.retain(|item| item["metadata"]["labels"][names::CLUSTER_LABEL] == cluster);
+            }
+            return axum::Json(list).into_response();
         };
         let path = format!("{}/{name}", segments[0]);
         return or_not_found(server.world.lock().objects.get(&path).cloned());

@@ -128,7 +128,7 @@ restore_is_rejected() {
     kubectl wait --for=condition=Complete "msb/$other" --timeout="${timeout_seconds}s"
     if output=$(timeout "$timeout_seconds" kubectl metastore restore "$other" --to restored --wait 2>&1); then return 1; fi
     grep "earlier cluster with this name still exists" <<<"$output"
-    kubectl delete msc restored --timeout="${timeout_seconds}s"
+    output_is "" kubectl get msc restored --ignore-not-found -o name
 }
 step "retained data takes precedence over a backup" restore_is_rejected
 

@@ -45,6 +45,8 @@ pub const ORIGINAL_UID_ANNOTATION: &str = "metastore.io/original-uid";
 pub const OUTCOME_ANNOTATION: &str = "metastore.io/outcome";
 /// Annotation on a member's StatefulSet: hash of the template it was rendered from.
 pub const TEMPLATE_HASH_ANNOTATION: &str = "metastore.io/template-hash";
+/// Annotation on the StatefulSet of a member that restores: hash of the backup store's spec.
+pub const STORE_HASH_ANNOTATION: &str = "metastore.io/store-hash";
 /// Prefix of the template hash of a Pod that restores a backup before it starts.
 pub const RESTORING_HASH_PREFIX: &str = "restoring-";
 /// Annotation on a member's StatefulSet: its member id, hexadecimal, once known.

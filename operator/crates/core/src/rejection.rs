@@ -83,6 +83,16 @@ fn bootstrap_backup_error(
         return None;
     }
 
+    let name = &observed.cluster;
+    if persisted.cluster_id.is_none() && persisted.restore.is_none() {
+        let message = format!(
+            "an earlier cluster with this name never finished starting. To restore {desired}, delete \
+             this object, run `kubectl delete pvc,configmap -l {}={name}`, and create it again",
+            names::CLUSTER_LABEL
+        );
+        return Some((reasons::INVALID_SPEC, message));
+    }
+
     let message = format!(
         "data from an earlier cluster with this name still exists. To use it, remove bootstrap.restore. To \
          restore {desired}, give this cluster another name, or remove bootstrap.restore and restore in place"

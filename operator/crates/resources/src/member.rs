@@ -45,6 +45,13 @@ pub struct SeedRestore {
     pub is_latest_or_empty: bool,
 }
 
+impl SeedRestore {
+    /// Changes with the backup store's spec, which the member's template hash does not cover.
+    pub fn store_hash(&self) -> String {
+        short_hash(&crate::to_json(&self.source.store).to_string())
+    }
+}
+
 /// Builds the StatefulSet of a member.
 pub fn stateful_set(
     cluster: &Cluster<'_>,
@@ -65,6 +72,9 @@ pub fn stateful_set(
     }
     let mut metadata = member_metadata(cluster, member);
     annotate(&mut metadata, names::PHASE_ANNOTATION, phase);
+    if let Some(restore) = restore {
+        annotate(&mut metadata, names::STORE_HASH_ANNOTATION, &restore.store_hash());
+    }
     let selector =
         string_map([(names::CLUSTER_LABEL, cluster.name), (names::MEMBER_LABEL, member)]);
     let spec = StatefulSetSpec {
@@ -110,7 +120,11 @@ pub fn member_template(cluster: &Cluster<'_>) -> String {
 /// Hashes the desired template and the storage quota. The hash is the same for all members.
 pub fn template_hash(cluster: &Cluster<'_>) -> String {
     let template = member_template(cluster);
-    let digest = Sha256::digest(format!("{template}\n{}", cluster.quota_bytes()).as_bytes());
+    short_hash(&format!("{template}\n{}", cluster.quota_bytes()))
+}
+
+fn short_hash(text: &str) -> String {
+    let digest = Sha256::digest(text.as_bytes());
     let digits = digest.iter().take(8).map(|byte| format!("{byte:02x}"));
     digits.collect()
 }

@@ -151,6 +151,22 @@ async fn plugin_works_with_a_proxy_in_its_environment() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
+/// The new cluster would serve the old volumes, and look restored.
+#[tokio::test]
+async fn restore_refuses_a_name_whose_volumes_are_left() {
+    let harness = three_member_cluster().await;
+    harness.insert("metastorebackups/b", backup_object("b", "c"));
+    let metadata = json!({"name": "left", "labels": {(names::CLUSTER_LABEL): "old"}});
+    harness.insert(
+        "persistentvolumeclaims/left",
+        json!({"metadata": metadata, "spec": {"resources": {"requests": {"storage": "1Gi"}}}}),
+    );
+
+    let output = run_plugin(&harness, &["restore", "b", "--to", "old"], "").await;
+    assert!(String::from_utf8_lossy(&output.stderr).contains("still exists"), "{output:?}");
+    assert!(harness.get("metastoreclusters/old").is_null());
+}
+
 /// The defaults have no client TLS and no authentication, so they would expose the data.
 #[tokio::test]
 async fn restore_of_a_deleted_cluster_does_not_guess_its_settings() {

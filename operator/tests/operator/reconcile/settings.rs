@@ -49,6 +49,23 @@ async fn nothing_starts_until_the_store_to_restore_from_exists() {
     assert_eq!(harness.paths("statefulsets").len(), 1);
 }
 
+#[tokio::test]
+async fn a_corrected_store_reaches_a_member_that_fails_to_restore() {
+    let harness = Harness::new(Server::default()).await;
+    harness.spec()["bootstrap"] =
+        json!({"restore": {"latestOrEmpty": {"storeRef": {"name": "s"}}}});
+
+    for bucket in ["misspelt", "corrected"] {
+        harness.insert(
+            "metastorebackupstores/s",
+            store_object("s", &json!({"gcs": {"bucket": bucket}})),
+        );
+        harness.settle().await;
+        let set = harness.get(&harness.paths("statefulsets")[0]);
+        assert!(set.to_string().contains(bucket), "{set}");
+    }
+}
+
 /// A new backup has the name of the one that the cluster was restored from.
 #[tokio::test]
 async fn bootstrap_is_ignored_once_the_cluster_has_served() {

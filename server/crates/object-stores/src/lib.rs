@@ -123,7 +123,10 @@ impl<'a> Location<'a> {
                 use AmazonS3ConfigKey::{Bucket, Client, Endpoint, Region};
                 let settings =
                     [(Bucket, self.bucket), (Region, self.region), (Endpoint, self.endpoint)];
-                let mut builder = AmazonS3Builder::from_env();
+                // A token or an endpoint in the environment belongs to other credentials.
+                let has_key = self.credentials.iter().any(|(name, _)| *name == "AWS_ACCESS_KEY_ID");
+                let mut builder =
+                    if has_key { AmazonS3Builder::new() } else { AmazonS3Builder::from_env() };
                 if let Some(options) = self.options_with_private_ca()? {
                     builder = builder.with_client_options(options);
                     // That has replaced the client's settings from the environment.
