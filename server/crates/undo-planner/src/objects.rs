@@ -21,7 +21,7 @@ use crate::kubernetes::{
     CLAIMS, CRDS, NAMESPACES, NODES, Object, RANGE_ALLOCATIONS, SERVICES, SNAPSHOT_CLAIMS,
     SNAPSHOT_VOLUMES, VOLUMES, has_magic,
 };
-use crate::model::{Action, Decision, Input, Options, Plan, Protection, Write};
+use crate::model::{Action, Decision, Input, Item, Options, Plan, Protection, Write};
 use crate::reason::*;
 
 /// A wrong write to these can delete data or break the cluster, so no flag writes them unread.
@@ -239,6 +239,9 @@ impl<'a> Objects<'a> {
                 _ if volumes::differs_only_in_retain(self.input.registry, old, live) => {
                     Err(KEEPS_RETAIN)
                 }
+                Ok(false) if !is_readable && self.has_terminating_parent(live) => {
+                    Err(MAYBE_TERMINATING)
+                }
                 Ok(false) => Err(DIFFERS),
                 other => other,
             };
@@ -261,6 +264,27 @@ impl<'a> Objects<'a> {
             _ if is_readable => Err(REPLACED),
             true => Ok(true),
             false => Err(REWRITTEN),
+        }
+    }
+
+    fn has_terminating_parent(&self, object: &Object) -> bool {
+        let parents = self.input.registry.namespace_and_crd(&object.pair.key);
+        parents.filter_map(|key| self.live.get(&key)).any(Object::is_terminating)
+    }
+
+    /// Reports the objects that a cancelled deletion may take, and that the undo cannot restore.
+    fn skip_newer_objects(&self, plan: &mut Plan) {
+        let Input { registry, options, past, is_selected, .. } = *self.input;
+        if !plan.cancels_deletion || options.exact || past.is_revert {
+            return;
+        }
+
+        let is_newer = |key: &[u8]| is_selected(key) && !past.state.contains_key(key);
+        for object in self.live.all().filter(|object| is_newer(&object.pair.key)) {
+            if self.has_terminating_parent(object) && self.exclusion(object).is_none() {
+                let items = plan.skipped.entry(NEWER_THAN_DELETION).or_default();
+                items.push(Item::new(registry, object.pair));
+            }
         }
     }
 
@@ -353,6 +377,7 @@ impl<'a> Objects<'a> {
             write.action == Action::Create
                 && live.is_some_and(|live| live.name.is_namespace_or_crd())
         });
+        self.skip_newer_objects(plan);
         plan.writes.extend(order::sort(&after, writes));
         let urgent = plan.writes.iter().filter_map(|write| volumes::urgent_write(&after, write));
         plan.urgent_writes = urgent.collect();

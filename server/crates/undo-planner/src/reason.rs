@@ -64,6 +64,12 @@ pub const HAS_DEPENDENTS: Reason =
 pub const MAY_HAVE_DEPENDENTS: Reason = omit(
     "the garbage collector might also delete encrypted dependents that the undo keeps; use --with-unchecked to include",
 );
+pub const MAYBE_TERMINATING: Reason = omit(
+    "encrypted, and probably marked by the deletion of its namespace or CRD; use --overwrite --with-unchecked to revert",
+);
+pub const NEWER_THAN_DELETION: Reason = omit(
+    "created after the restore point, so the running deletion may still take it; use a later restore point",
+);
 pub const NOT_EMPTY: Reason = omit("not empty: the undo does not delete all of the contents");
 
 pub const RECLAIMED: Reason = omit(
@@ -98,6 +104,9 @@ pub const VERSION_REMOVED: Reason =
     omit("the CRD no longer has this version; `show` prints the manifest for kubectl");
 pub const VERSION_IN_USE: Reason =
     omit("objects may be stored in a version that the restored CRD would lack");
+pub const VERSION_NOT_STORED: Reason = omit(
+    "the CRD's storedVersions no longer list this version; `show` prints the manifest for kubectl",
+);
 pub const NO_WEBHOOK: Reason = omit("the Service of the conversion webhook is gone");
 pub const UNCHECKED: Reason = omit(
     "cannot be checked, because values are encrypted or in CBOR; use point-in-time recovery, or --with-unchecked to include",

@@ -70,6 +70,8 @@ pub(crate) enum Fate {
     Reclaimed,
     /// A controller had a reason to delete the data, but the history does not show that it did.
     Doubtful,
+    /// The volume was deleted while the undo ran, so the user cannot have checked its disk.
+    Vanished,
     /// Revisions are missing.
     Unknown,
 }
@@ -106,8 +108,12 @@ impl VolumeHistory {
     /// Records that a volume was deleted in revisions that were not observed.
     pub fn observe_disappearance(&mut self, registry: &Registry, last_seen: &KeyValue) {
         let uid = registry.object(last_seen).and_then(|object| object.uid().map(str::to_owned));
-        self.fates.extend(uid.map(|uid| (uid, Fate::Doubtful)));
+        let Some(uid) = uid else { return };
+
         self.observe(registry, last_seen, true);
+        if self.fate(&uid) != Fate::Reclaimed {
+            self.fates.insert(uid, Fate::Vanished);
+        }
     }
 
     pub(crate) fn fate(&self, uid: &str) -> Fate {

@@ -71,10 +71,17 @@ fn find_version<'a>(crd: &'a Value, name: &Value) -> Option<&'a Value> {
     items(&crd["spec"]["versions"]).find(|version| version["name"] == *name)
 }
 
+/// Whether a CRD admits that objects may be stored in this version. If not, an upgrade may drop it.
+fn is_stored(crd: &Value, version: &Value) -> bool {
+    let stored = crd["status"]["storedVersions"].as_array();
+    stored.is_none_or(|stored| stored.is_empty() || stored.contains(&version["name"]))
+}
+
 /// Checks that a CRD can still convert the version in which an object was stored.
 fn check_version(after: &After, object: &Object, crd: &Value) -> Check {
     let version = find_version(crd, &object.api_version.rsplit('/').next().into());
     let version = version.ok_or(VERSION_REMOVED)?;
+    require(is_stored(crd, version), VERSION_NOT_STORED)?;
 
     // A recreated CRD can have another kind or scope.
     let scope = if object.name.namespace.is_some() { "Namespaced" } else { "Cluster" };
@@ -101,7 +108,10 @@ fn service_name(client: &Value) -> Option<(&str, &str)> {
 fn check_stored_versions(crd: &Object, live: Option<&Object>) -> Check {
     let Some(live) = live.filter(|_| crd.name.resource == CRDS) else { return Ok(()) };
     let mut versions = items(&live.json()["status"]["storedVersions"]);
-    require(versions.all(|name| find_version(crd.json(), name).is_some()), VERSION_IN_USE)
+    require(versions.all(|name| find_version(crd.json(), name).is_some()), VERSION_IN_USE)?;
+
+    let storage = items(&crd.json()["spec"]["versions"]).find(|version| version["storage"] == true);
+    require(storage.is_none_or(|version| is_stored(crd.json(), version)), VERSION_NOT_STORED)
 }
 
 /// Whether an object outlives the garbage collector: a chain of owners leads to an object without

@@ -25,7 +25,8 @@ pub fn check_data(input: &Input, old: &Object, live: Option<&Object>) -> Result<
         Fate::Kept => Ok(()),
         Fate::Unknown if live.is_some() || input.past.is_revert => Ok(()),
         Fate::Unknown | Fate::Doubtful if input.options.with_unchecked => Ok(()),
-        Fate::Unknown | Fate::Doubtful => Err(MAYBE_RECLAIMED),
+        Fate::Vanished if input.options.with_unchecked => Err(UNCONFIRMED),
+        Fate::Unknown | Fate::Doubtful | Fate::Vanished => Err(MAYBE_RECLAIMED),
     }
 }
 

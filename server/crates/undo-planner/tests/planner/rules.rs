@@ -238,12 +238,46 @@ fn the_garbage_collector_gets_nothing_to_delete() {
 }
 
 #[test]
+fn stored_versions_stay_true_after_a_storage_migration() {
+    let crd = |storage: &str| {
+        let versions = ["v1", "v2"].map(|name| json!({"name": name, "storage": name == storage}));
+        json!({"spec": {"versions": versions}, "status": {"storedVersions": [storage]}})
+    };
+    let world = World::shop().changed(CRD, crd("v1"), crd("v2"));
+    let world = world.deleted(WIDGET, json!({"apiVersion": "example.com/v1"}));
+    row(&world, "--overwrite", &[], &[(CRD, VERSION_NOT_STORED), (WIDGET, VERSION_NOT_STORED)]);
+}
+
+#[test]
+fn a_cancelled_deletion_reports_what_it_may_still_take() {
+    let world = World::default()
+        .changed(NAMESPACE, json!({}), terminating(json!({})))
+        .changed(SECRET, encrypted("key", "old"), encrypted("key", "new"))
+        .added(SET, json!({}));
+    let skipped = [(SECRET, MAYBE_TERMINATING), (SET, NEWER_THAN_DELETION)];
+    row(&world, "", &[("Create", NAMESPACE)], &skipped);
+}
+
+#[test]
+fn no_flag_restores_a_volume_that_vanished_during_the_undo() {
+    let world = World::shop().deleted(PV, volume("Delete", "Bound"));
+    let mut history = VolumeHistory::default();
+    history.observe_disappearance(&Registry::new("/registry"), &world.past[&key(PV)]);
+    assert_plan(
+        world.plan_with("--with-unchecked", &history, &|_| true),
+        &[],
+        &[(PV, UNCONFIRMED)],
+    );
+}
+
+#[test]
 fn namespaces_and_crds_enclose_their_objects() {
     let widget = || json!({"apiVersion": "example.com/v1"});
     row(&World::default().deleted(SET, json!({})), "", &[], &[(SET, NO_NAMESPACE)]);
     row(&World::shop().deleted(WIDGET, widget()), "", &[], &[(WIDGET, NO_CRD)]);
     let upgraded = World::shop().changed(CRD, crd("v1"), crd("v2")).deleted(WIDGET, widget());
-    row(&upgraded, "--overwrite", &[], &[(CRD, VERSION_IN_USE), (WIDGET, VERSION_REMOVED)]);
+    row(&upgraded, "", &[], &[(CRD, DIFFERS), (WIDGET, VERSION_REMOVED)]);
+    row(&upgraded, "--overwrite", &[], &[(CRD, VERSION_IN_USE), (WIDGET, VERSION_NOT_STORED)]);
 
     let leaving = World::default().changed(NAMESPACE, json!({}), terminating(json!({})));
     assert!(leaving.plan("").cancels_deletion);
