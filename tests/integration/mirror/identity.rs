@@ -555,6 +555,22 @@ async fn an_endpoint_that_cannot_be_verified_is_reported_unless_it_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs external tools"]
+async fn a_member_without_a_leader_does_not_claim_to_be_mirroring() {
+    with_test_timeout(TEST_TIMEOUT, async {
+        let source = Member::start(Binary::Etcd).await;
+        let mut cluster = start_mirror(&source).await;
+        cluster.add_member(false).await;
+        let client = cluster.members[1].client();
+        retry("the member serves", MIRROR_TIMEOUT, || client.put("key", "value")).await;
+
+        cluster.members[0].kill();
+        wait_for_status(&cluster, &["unknown (this member has seen no cutover)"]).await;
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs external tools"]
 async fn the_status_shows_a_cutover_without_a_leader() {
     with_test_timeout(TEST_TIMEOUT, async {
         let source = Member::start(Binary::Etcd).await;
