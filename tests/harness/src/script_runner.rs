@@ -264,7 +264,7 @@ impl Store {
                 describe_members(self.member, response.header, &response.members)
             }
             Step::MemberAdd(request) => {
-                let response = cluster.member_add(request).await?.into_inner();
+                let response = cluster.member_add(request).await.map_err(ignore_clock)?.into_inner();
                 let added = response.member.map(|member| (member.peer_ur_ls, member.is_learner));
                 let members = describe_members(self.member, response.header, &response.members);
                 format!("added (peer URLs, learner)={added:?} {members}")
@@ -511,6 +511,17 @@ fn describe_event(event: &mvccpb::Event, pair: &KeyValue) -> String {
 
 fn describe_error(status: &Status) -> String {
     format!("{:?}: {}", status.code(), status.message())
+}
+
+/// A new member's ID is a hash of its URLs and the current second. So which error a duplicate gets
+/// depends on the clock.
+fn ignore_clock(status: Status) -> Status {
+    match status.message() {
+        "etcdserver: member ID already exist" => {
+            Status::new(status.code(), "etcdserver: Peer URLs already exists")
+        }
+        _ => status,
+    }
 }
 
 /// Describes the cluster-independent fields of a header, and whether the other fields are set.
