@@ -34,14 +34,14 @@ issue_certificates() {
     kubectl apply -f - <<YAML
 {apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: self-signed}, spec: {selfSigned: {}}}
 ---
-{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {name: team-ca},
- spec: {isCA: true, commonName: team-ca, secretName: team-ca, issuerRef: {name: self-signed}}}
+{apiVersion: cert-manager.io/v1, kind: Certificate, metadata: {name: company-ca},
+ spec: {isCA: true, commonName: company-ca, secretName: company-ca, issuerRef: {name: self-signed}}}
 ---
-{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: team-ca}, spec: {ca: {secretName: team-ca}}}
+{apiVersion: cert-manager.io/v1, kind: Issuer, metadata: {name: company-ca}, spec: {ca: {secretName: company-ca}}}
 ---
 {apiVersion: metastore.io/v1alpha1, kind: MetaStoreCluster, metadata: {name: issued},
  spec: {replicas: 3, storage: {size: 1Gi}, pods: {resources: $resources}, deletion: {policy: Delete},
-        tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: team-ca}}}}}}
+        tls: {duration: 1h, client: {mode: Required, clientAuth: true}, issuer: {certManager: {issuerRef: {name: company-ca}}}}}}
 YAML
     eventually "three members serve" has_converged issued 3
     member_incarnations >"$work/incarnations"
@@ -75,10 +75,10 @@ rotate_keys() {
 step_under_load issued-clients "deleted Secrets are reissued with new private keys" rotate_keys
 # The clients still trust only the old CA, so this also shows that their connections stay open.
 rotate_ca() {
-    reissue team-ca
-    kubectl wait --for=condition=Ready issuer/team-ca --timeout="${timeout_seconds}s"
+    reissue company-ca
+    kubectl wait --for=condition=Ready issuer/company-ca --timeout="${timeout_seconds}s"
     rotate_keys
-    output_is "$(field secret team-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
+    output_is "$(field secret company-ca '{.data.tls\.crt}')" field secret issued-server-tls '{.data.ca\.crt}'
 }
 step_under_load issued-clients "the CA is rotated" rotate_ca
 step "the clients' history is checked" stop_clients issued-clients

@@ -33,7 +33,8 @@ operator_killer_pid=
 drain() { kubectl drain node-2 --ignore-daemonsets --delete-emptydir-data --timeout="${timeout_seconds}s" && eventually "three members are ready on two nodes" has_converged example 3; }
 step_under_load clients "draining a node" drain
 rebalance() {
-    output_is False condition example MembersSpread
+    # The drain may have evicted the active operator, too.
+    eventually "the status shows two members on one node" output_is False condition example MembersSpread
     kubectl uncordon node-2
     spread_members
 }
@@ -184,9 +185,12 @@ YAML
 }
 step "space is reclaimed after a NOSPACE alarm" exceed_quota
 # Live keys fill the store, so only the user can free space.
+stays_full() {
+    # The operator reclaims the history that is left, so one fill may not be enough.
+    fill full "live/$SECONDS-\$number" && kubectl metastore plan full | grep "the store is full: delete keys"
+}
 free_space() {
-    fill full 'live/$number'
-    eventually "the operator reports that the store is full" eval 'kubectl metastore plan full | grep "the store is full: delete keys"'
+    eventually "the operator reports that the store is full" stays_full
     in_shell full metastorectl del --prefix live/
     timeout_seconds=$((30 * ${TIMEOUT_FACTOR:-1})) eventually "the store accepts writes again" in_shell full metastorectl put small one
     eventually "three members serve" has_converged full 3

@@ -315,6 +315,8 @@ YAML
 step "a control plane on MetaStore, and three nodes" env NODES=3 \
     APISERVER_ARGS="--audit-policy-file=$work/audit-policy.yaml --audit-log-path=$audit --audit-log-maxsize=10000" \
     "$cluster_scripts/up.sh" "$work/metastore"
+# shellcheck source=/dev/null # Sets API_URL.
+source "$CLUSTER_DIR/settings"
 load_images() {
     BIN_DIR=$work .ci/scripts/images.sh "$work/images.tar"
     "$cluster_scripts/load.sh" "$work/images.tar"

@@ -114,8 +114,9 @@ async fn a_removed_learner_is_notified() {
     let mut cluster = Cluster::with_voters(1, test_options()).await;
     cluster.start(2);
     cluster.change(1, AddLearner(MemberId(2))).await.unwrap();
-    wait_until("the learner discovers the leader", || {
-        cluster.consensus(2).leader() == Some(MemberId(1))
+    // It asks the members that its log names, and a heartbeat may arrive before the log does.
+    wait_until("the learner has the membership", || {
+        cluster.consensus(2).status().learners.contains(&MemberId(2))
     })
     .await;
     cluster.change(1, Remove(MemberId(2))).await.unwrap();
