@@ -264,7 +264,8 @@ impl Store {
                 describe_members(self.member, response.header, &response.members)
             }
             Step::MemberAdd(request) => {
-                let response = cluster.member_add(request).await.map_err(ignore_clock)?.into_inner();
+                let response =
+                    cluster.member_add(request).await.map_err(ignore_clock)?.into_inner();
                 let added = response.member.map(|member| (member.peer_ur_ls, member.is_learner));
                 let members = describe_members(self.member, response.header, &response.members);
                 format!("added (peer URLs, learner)={added:?} {members}")
