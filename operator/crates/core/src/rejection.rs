@@ -87,7 +87,8 @@ fn bootstrap_backup_error(
     if persisted.cluster_id.is_none() && persisted.restore.is_none() {
         let message = format!(
             "an earlier cluster with this name never finished starting. To restore {desired}, delete \
-             this object, run `kubectl delete pvc,configmap -l {}={name}`, and create it again",
+             this object, run `kubectl delete pvc,configmap -n {} -l {}={name}`, and create it again",
+            observed.namespace,
             names::CLUSTER_LABEL
         );
         return Some((reasons::INVALID_SPEC, message));
