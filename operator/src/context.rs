@@ -60,10 +60,12 @@ impl Context {
         Ok(match api.get_opt(name).await? {
             None => Err(BackupUnavailable::StoreNotFound(name.to_owned())),
             Some(DeserializeGuard(Ok(store))) => Ok(store.spec),
-            Some(DeserializeGuard(Err(invalid))) => Err(BackupUnavailable::StoreUndecodable {
-                name: name.to_owned(),
-                error: invalid.error,
-            }),
+            Some(DeserializeGuard(Err(invalid))) => {
+                // A store has no status, and the archiver's conditions do not show this error.
+                let (kind, error) = (MetaStoreBackupStore::kind(&()), invalid.error);
+                tracing::warn!(%kind, namespace, name, error, "cannot decode an object");
+                Err(BackupUnavailable::StoreUndecodable { name: name.to_owned(), error })
+            }
         })
     }
 
