@@ -104,5 +104,5 @@ e2e: ## run an end-to-end suite: SUITE=operator; without SUITE, list the suites
 	@tests/e2e/run.sh "$(SUITE)" $(ARGUMENTS)
 
 .PHONY: bench
-bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, degraded or archiver; ARGUMENTS="--nodes 20000"
+bench: ## benchmark against etcd: SUITE=clientv3 (default), cacher, overload, degraded or archiver; ARGUMENTS="--nodes 20000"
 	@tests/bench/run.sh $(or $(SUITE),clientv3) $(ARGUMENTS)

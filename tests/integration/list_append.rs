@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use metastore_tests::binaries::server_under_test;
 use metastore_tests::list_append::{Fault, Workload};
-use metastore_tests::{Binary, Cluster, MemberBuilder, iteration_multiplier, with_test_timeout};
+use metastore_tests::{Cluster, iteration_multiplier, with_test_timeout};
 
 use crate::process::grpc_proxy::Proxy;
 
@@ -28,22 +28,6 @@ async fn followers_and_the_proxy_apply_each_write_once_while_leaders_fail() {
         }
         workload.stop_and_check().await;
         cluster.assert_equal_hashes().await;
-    })
-    .await;
-}
-
-/// Clients retry after `too many requests`, so a rejected write must have no effect. The byte limit below allows about
-/// two Txns in flight.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_rejected_by_a_client_limit_is_not_applied() {
-    with_test_timeout(TEST_TIMEOUT, async {
-        let member = MemberBuilder::new(Binary::MetaStore).flag("--client-max-inflight-bytes=300");
-        let member = member.start().await;
-        let workload = Workload::start(vec![member.endpoint()]);
-        while member.metric("metastore_client_limit_rejections_total") < 20.0 {
-            workload.wait_for_progress().await;
-        }
-        assert!(workload.stop_and_check().await.failed > 0);
     })
     .await;
 }

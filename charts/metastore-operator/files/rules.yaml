@@ -165,6 +165,15 @@ groups:
           summary: '{{ $value }} committed entries are waiting to be applied on {{ $labels.instance }}.'
           description: 'The member is applying entries more slowly than they arrive. At 5000 it rejects new requests.'
           runbook: docs/runbooks.md#apply-backlog
+      - alert: MetaStoreThrottling
+        expr: 'sum by (job, namespace, instance, resource) (rate(metastore_throttled_requests_total{job=~".*(etcd|metastore).*"}[5m])) > 1'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} delays or rejects {{ $value | humanize }} requests per second for lack of {{ $labels.resource }}.'
+          description: 'A client is asking for more than the member can serve. The log of the member names it.'
+          runbook: docs/runbooks.md#throttled-requests
       - alert: MetaStoreFull
         expr: 'max by (job, namespace, server_id) (etcd_debugging_server_alarms{job=~".*(etcd|metastore).*", alarm_type="NOSPACE"}) > 0'
         labels:

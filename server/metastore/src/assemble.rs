@@ -248,12 +248,6 @@ pub fn member(
                 options::AutoCompaction::Periodic(period) => AutoCompaction::Periodic(period),
                 options::AutoCompaction::Revision(count) => AutoCompaction::Revision(count),
             },
-            per_client_limits: [
-                config.client_max_watches,
-                config.client_max_streams,
-                config.client_max_inflight_bytes,
-            ],
-            list_budget_bytes: config.max_list_bytes,
         },
     );
     let if_enabled = |gate: &str, interval: Duration| gates.is_enabled(gate).then_some(interval);

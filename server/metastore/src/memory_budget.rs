@@ -16,6 +16,10 @@ const LOW_MEMORY_BYTES_MAX: u64 = 256 * MEBIBYTE;
 pub struct MemoryBudget {
     /// The effective budget, after defaults and limits.
     pub total: u64,
+    /// The memory that the process can use: the limit of its cgroup, or of the machine.
+    pub limit: u64,
+    /// Requests, streams and watches. Beyond this, they are rejected.
+    pub requests: u64,
     /// RocksDB's memtables and block cache.
     pub engine: usize,
     /// The apply thread's cache of key metadata.
@@ -41,7 +45,15 @@ impl MemoryBudget {
         // An autoscaler may have lowered the cgroup limit since the operator set `--memory-budget-bytes`.
         let limit = cgroup_limit(Path::new("/"));
         let bytes = Some(bytes.min(limit.unwrap_or(machine_bytes))).filter(|bytes| *bytes > 0);
-        Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES))
+        let budget = Self::new(bytes.or(limit).unwrap_or(DEFAULT_BYTES));
+
+        // The default budget is only a guess, so it is no reason to reject what the machine can hold.
+        let requests = if bytes.or(limit).is_none() { machine_bytes / 16 } else { 0 };
+        Self {
+            limit: limit.unwrap_or(machine_bytes),
+            requests: budget.requests.max(requests),
+            ..budget
+        }
     }
 
     fn new(bytes: u64) -> Self {
@@ -52,6 +64,8 @@ impl MemoryBudget {
         let to_usize = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
         Self {
             total: bytes,
+            limit: bytes,
+            requests: bytes / 4,
             // Beyond `DEFAULT_BYTES`, only the caches benefit from more memory.
             engine: to_usize(
                 share(if is_low_memory { 8 } else { 4 }, 80)

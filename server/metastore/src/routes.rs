@@ -212,8 +212,14 @@ impl Routes {
         }
 
         let response = match route.handler {
-            Handler::Gateway => return self.gateway.call_or_upgrade(request.map(|()| body)).await,
-            Handler::Plain => return self.plain.call(request.map(|()| body)).await,
+            Handler::Gateway => {
+                let handler = |request| self.gateway.call_or_upgrade(request);
+                return self.services.throttle_http(request.map(|()| body), handler).await;
+            }
+            Handler::Plain => {
+                let handler = |request| self.plain.call(request);
+                return self.services.throttle_http(request.map(|()| body), handler).await;
+            }
             Handler::Endpoint(endpoint) => self.http_endpoints.handle(endpoint, &request).await,
             Handler::Ui => self.ui.serve(&request).unwrap_or_else(not_found),
             Handler::Rpc(..) => not_found(),

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use metastore_api::http_endpoints::HttpEndpoints;
 use metastore_api::routes::{Flag, Flags};
-use metastore_api::{Services, ServicesOptions};
+use metastore_api::{Services, ServicesOptions, ThrottleOptions};
 use metastore_consensus::{Consensus, PeerHandler};
 use metastore_data_directory::engines::EngineDirectory;
 use metastore_data_directory::guard::DirectoryGuard;
@@ -54,6 +54,7 @@ use crate::client_threads::ClientThreads;
 use crate::exit::exit_with_error;
 use crate::first_start;
 use crate::listeners::{self, ClientSocket};
+use crate::memory_budget::MemoryBudget;
 use crate::mirror::Source;
 use crate::routes::Routes;
 use crate::run_error::RunError;
@@ -500,7 +501,18 @@ fn route_flags(config: &Config) -> Flags {
 
 fn routes(config: &Config, member: &Arc<Member>, mirror: Option<Arc<Mirror>>) -> Routes {
     let receive_bytes_max = assemble::receive_bytes_max(config);
+    let memory = MemoryBudget::from_option(config.memory_budget_bytes);
     let options = ServicesOptions {
+        throttle: ThrottleOptions {
+            budget_bytes: memory.total,
+            limit_bytes: memory.limit,
+            // An eighth must hold the largest request.
+            request_bytes: memory
+                .requests
+                .max((receive_bytes_max as u64).saturating_mul(8))
+                .min(1 << 50),
+            cores: std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64),
+        },
         receive_bytes_max,
         warning_duration: config.warning_unary_request_duration,
         early_progress: config.enable_early_watch_progress,

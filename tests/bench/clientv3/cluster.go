@@ -135,10 +135,9 @@ func (c *cluster) start(m *member, state string) {
 		"--listen-peer-urls", m.peerURL, "--initial-advertise-peer-urls", m.peerURL,
 		"--initial-cluster", strings.Join(peers, ","), "--initial-cluster-state", state,
 	}, c.flags, strings.Fields(c.server.flags))
-	var cgroup string
-	if *memoryLimit > 0 {
-		// The server reads its memory limit at startup, so the process must join the cgroup before the exec.
-		cgroup = limitMemory(filepath.Base(c.dir) + m.name)
+	cgroups := createCgroups(filepath.Base(c.dir) + m.name)
+	for _, cgroup := range cgroups {
+		// The server reads its limits at startup, so the process must join the cgroup before the exec.
 		args = append([]string{"sh", "-c", `echo $$ >"$0/cgroup.procs" && exec "$@"`, cgroup}, args...)
 	}
 	output := must(os.OpenFile(c.dataDir(m)+".log", os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644))
@@ -155,8 +154,10 @@ func (c *cluster) start(m *member, state string) {
 	m.process, m.stopping, m.exited = command.Process, make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(m.exited)
-		defer os.Remove(cgroup)
 		err := command.Wait()
+		for _, cgroup := range cgroups {
+			os.Remove(cgroup)
+		}
 		select {
 		case <-m.stopping:
 		default:
@@ -166,15 +167,37 @@ func (c *cluster) start(m *member, state string) {
 	}()
 }
 
-func limitMemory(name string) (cgroup string) {
-	parent, file := "/sys/fs/cgroup/memory", "memory.limit_in_bytes"
-	if _, err := os.Stat(parent); err != nil {
-		parent, file = "/sys/fs/cgroup", "memory.max"
+// createCgroups applies -memory-limit and -cpu-limit, and returns the cgroups to join.
+func createCgroups(name string) (cgroups []string) {
+	limit := func(controller, fileV1, fileV2 string, value int) {
+		parent, file := "/sys/fs/cgroup/"+controller, fileV1
+		if _, err := os.Stat(parent); err != nil {
+			parent, file = "/sys/fs/cgroup", fileV2
+		}
+		cgroup := filepath.Join(parent, name)
+		check(os.MkdirAll(cgroup, 0o755))
+		check(os.WriteFile(filepath.Join(cgroup, file), fmt.Append(nil, value), 0o644))
+		cgroups = append(cgroups, cgroup)
 	}
-	cgroup = filepath.Join(parent, name)
-	check(os.MkdirAll(cgroup, 0o755))
-	check(os.WriteFile(filepath.Join(cgroup, file), fmt.Append(nil, *memoryLimit<<20), 0o644))
-	return cgroup
+
+	if *memoryLimit > 0 {
+		limit("memory", "memory.limit_in_bytes", "memory.max", *memoryLimit<<20)
+	}
+	if *cpuLimit > 0 {
+		// Microseconds in each period of 100 ms.
+		limit("cpu", "cpu.cfs_quota_us", "cpu.max", int(*cpuLimit*100_000))
+	}
+	return cgroups
+}
+
+// findMember returns the leader or a follower, and its ID.
+func (c *cluster) findMember(wantLeader bool) (*member, uint64) {
+	for _, m := range c.members {
+		if status := must(c.Status(c.ctx, m.clientURL)); (status.Leader == status.Header.MemberId) == wantLeader {
+			return m, status.Header.MemberId
+		}
+	}
+	panic("the cluster has no such member")
 }
 
 func (c *cluster) stop(m *member, signal syscall.Signal) {

@@ -266,21 +266,13 @@ func (l *largeCluster) injectDisruptions() {
 	if len(l.members) == 1 {
 		return
 	}
-	find := func(wantLeader bool) (*member, uint64) {
-		for _, m := range l.members {
-			if status := must(l.Status(l.ctx, m.clientURL)); (status.Leader == status.Header.MemberId) == wantLeader {
-				return m, status.Header.MemberId
-			}
-		}
-		panic("the cluster has no leader")
-	}
 	l.waitUntilInterval(2.3)
-	leader, _ := find(true)
+	leader, _ := l.findMember(true)
 	l.stop(leader, syscall.SIGKILL)
 	l.waitUntilInterval(2.35)
 	l.start(leader, "existing")
 	l.waitUntilInterval(3.3)
-	follower, id := find(false)
+	follower, id := l.findMember(false)
 	l.stop(follower, syscall.SIGTERM)
 	retry(l.cluster, func(context.Context) (any, error) { return l.MemberRemove(l.ctx, id) })
 	check(os.RemoveAll(l.dataDir(follower)))

@@ -21,6 +21,11 @@ var (
 	memberCount     = flag.Int("members", 1, "number of members per cluster")
 	memoryLimit     = flag.Int("memory-limit", 0, "cgroup memory limit of each member in MiB (requires root); 0 is unlimited")
 
+	cpuLimit = flag.Float64("cpu-limit", 0, "cgroup CPU limit of each member in cores (requires root); 0 is unlimited")
+
+	overload         = flag.Bool("overload", false, "run floods instead of the workloads; use tests/bench/overload.sh")
+	floodConnections = flag.Int("flood-connections", 1, "with -overload: connections of the flooding client")
+
 	only   = flag.String("only", "", "regular expression for the workloads to run")
 	rounds = flag.Int("rounds", 3, "runs of each workload; the table shows the median")
 	scale  = flag.Float64("scale", 1, "factor for the size of each workload")
@@ -51,7 +56,15 @@ func main() {
 		return
 	}
 
+	if len(os.Args) > 1 && os.Args[1] == "flood" {
+		runFlood(os.Args[2:])
+		return
+	}
+
 	flag.Parse()
+	if *overload {
+		workloads = overloadWorkloads()
+	}
 	servers := slices.DeleteFunc([]server{
 		{name: "etcd", binary: *etcdBinary, storeDir: "member/snap"},
 		{name: "MetaStore", binary: *metastoreBinary, flags: *metastoreFlags, storeDir: "member/store"},
@@ -93,6 +106,7 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 		values := map[row]map[string][]float64{}
 		for range *rounds {
 			for _, s := range servers {
+				hadFailed := failed
 				succeeded := withCluster(s, w.name, w.flags, func(c *cluster) {
 					c.report = func(r row, value float64) {
 						if values[r] == nil {
@@ -102,6 +116,10 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 					}
 					c.measurePeak("peak memory", c.memoryBytes, func() { w.run(c, max(1, int(float64(w.size)**scale))) })
 				})
+				if *overload && s.name == "etcd" {
+					// Floods are expected to take etcd down.
+					failed = hadFailed
+				}
 				if !succeeded {
 					fmt.Printf("| %s | **a run failed on %s** | | | | |\n", w.name, s.name)
 				}
@@ -109,7 +127,11 @@ func compareWorkloads(servers []server, namePattern *regexp.Regexp) {
 		}
 		for _, r := range rows {
 			etcd, metastore := quantile(values[r]["etcd"], 0.5), quantile(values[r]["MetaStore"], 0.5)
-			fmt.Printf("| %s | %s | %s | %s | %s | %s |\n", w.name, r.measure, r.unit, formatNumber(etcd), formatNumber(metastore), formatNumber(metastore/etcd))
+			result := formatNumber(metastore)
+			if missesTarget(r, etcd, metastore) {
+				result, failed = "**"+result+"**", true
+			}
+			fmt.Printf("| %s | %s | %s | %s | %s | %s |\n", w.name, r.measure, r.unit, formatNumber(etcd), result, formatNumber(metastore/etcd))
 		}
 	}
 }

@@ -379,6 +379,18 @@ tests:
           - {labels: '{alertname="MetaStoreApplyBacklog",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreFewFileDescriptorsLeft",job="metastore",instance="a"}', value: 1}
           - {labels: '{alertname="MetaStoreRequestsSlow",job="metastore",instance="a"}', value: 1}
+  - name: a client floods a member
+    interval: 1m
+    input_series:
+      - series: metastore_throttled_requests_total{job="metastore",instance="a",resource="writes",outcome="rejected"}
+        values: "0+600x30"
+      - series: metastore_throttled_requests_total{job="metastore",instance="b",resource="writes",outcome="delayed"}
+        values: "0+6x30"
+    promql_expr_test:
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="MetaStoreThrottling",job="metastore",instance="a"}', value: 1}
   - name: the disk and the network of a member are slow
     interval: 1m
     input_series:

@@ -15,7 +15,6 @@ use super::bad_input::{
     PREFACE, client_preface, connect, frame, grpc_message, header, range_header_block,
 };
 use super::{resident_bytes, with_test_timeout};
-use crate::support::retry;
 
 type Chunks = Box<dyn Iterator<Item = Vec<u8>>>;
 
@@ -234,38 +233,35 @@ async fn slow_clients_do_not_affect_other_clients() {
     .await;
 }
 
-/// Unread responses stay in the server's memory. The per-client limit bounds them, and other clients are still served.
+/// Unread responses stay in the server's memory. That memory is bounded, and is taken back for others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_list_responses_are_bounded() {
     with_test_timeout(async {
-        const LISTS: u32 = 200;
-        let member = MemberBuilder::new(Binary::MetaStore)
-            .flag("--client-max-inflight-bytes=33554432")
-            .flag("--max-list-bytes=134217728")
-            .start()
-            .await;
+        let member = Member::start(Binary::MetaStore).await;
         let client = member.client();
         client.put("a", "1").await.unwrap();
         put_large_values(&client, 16).await;
         let rss_before = resident_bytes(&member);
-        let mut stream = connect(&member);
-        stream.write_all(&list_requests(LISTS)).unwrap();
+
+        // Together, these lists would take 3.2 GiB.
+        let mut stalled: Vec<_> = (0..4).map(|_| connect(&member)).collect();
+        for stream in &mut stalled {
+            stream.write_all(&list_requests(50)).unwrap();
+        }
         let address = member.address();
         for round in 0..20 {
             let health = HttpRequest::new("GET", "/health").send(&address).await;
             assert_eq!(health.status, 200, "{}", health.text());
-            // `client` shares the attacker's IP address and limit, so this read may be rejected, but must not block.
-            let read = client.get("a").await;
-            if let Err(status) = read {
-                assert!(status.message().contains("too many requests"), "round {round}: {status}");
-            }
+            assert_serves(&client, &format!("round {round}")).await;
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         let growth = resident_bytes(&member).saturating_sub(rss_before);
-        // Together, the lists would take 3.2 GiB.
-        assert!(growth < 512 << 20, "RSS grew by {} MiB", growth >> 20);
-        drop(stream);
-        retry("the client is below its limit", Duration::from_secs(20), || client.get("a")).await;
+        assert!(growth < 256 << 20, "RSS grew by {} MiB", growth >> 20);
+
+        let list =
+            RangeRequest { key: "large/".into(), range_end: "large0".into(), ..Default::default() };
+        let response = client.kv.clone().max_decoding_message_size(usize::MAX).range(list).await;
+        assert_eq!(response.unwrap().into_inner().kvs.len(), 16);
         member.assert_log_is_clean();
     })
     .await;

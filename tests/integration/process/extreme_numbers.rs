@@ -16,8 +16,6 @@ const UNUSABLE_IN_ETCD: &[(&str, &[&str])] = &[
     ("max-learners", &["-1"]),
     ("corrupt-check-time", &["-1s"]),
     ("compact-hash-check-time", &["0", "-1s"]),
-    // This flag exists only in MetaStore. A limit of one byte rejects every request.
-    ("client-max-inflight-bytes", &["1"]),
 ];
 
 const U64_MAX: &str = "18446744073709551615";

@@ -2,22 +2,28 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use http::{Extensions, HeaderMap, Request, Response, request};
-use metastore_grpc::call::Requests;
+use http::{Extensions, HeaderMap, Request, Response, StatusCode, request};
+use http_body::Body as _;
+use metastore_grpc::call::{Announced, Requests};
 use metastore_grpc::connection::ClientAddress;
-use metastore_grpc::frame::PREFIX_BYTES;
+use metastore_grpc::http_response::{self, HttpResponse};
 use metastore_grpc::{
     CallMetrics, CallType, RequestBody, ResponseBody, Rpc, call, client_versions, counters,
+    precheck,
 };
-use metastore_keyspace::Keyspace;
 use metastore_keyspace::auth::Credentials;
-use metastore_keyspace::limits::{ClientKey, ClientLimits, ListReservation, Reservation, Resource};
+use metastore_keyspace::{Keyspace, Proposal};
+
 use metastore_keyspace::slow_requests::{RequestExcerpt, warn_slow_unary};
 use metastore_member::Member;
+use metastore_proto::RequestError;
 use metastore_proto::error_text::EtcdError;
+use metastore_proto::etcdserverpb::RequestOp;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::Instant;
@@ -25,12 +31,23 @@ use tonic::{Code, Status};
 
 use crate::audit::{Audit, Caller, Parent};
 use crate::policy::{Callers, RpcPolicy, credentials};
+use crate::throttle::{
+    CALL_BYTES, Client, Exempt, InFlight, Permit, Read, ReadKind, Resource, ResponseSlot,
+    STREAM_BYTES, WriteCost, hold,
+};
 use crate::{Services, large_response};
 
 /// Metadata key with which a client asks to fail fast when there is no leader.
 const REQUIRE_LEADER_KEY: &str = "hasleader";
 const REQUIRE_LEADER_VALUE: &str = "true";
 const CLIENT_API_VERSION_KEY: &str = "client-api-version";
+/// A rejected request of at least this size gets its error only after [`BACKOFF`].
+const BACKOFF_BYTES_MIN: usize = 32 << 10;
+const BACKOFF: Duration = Duration::from_secs(1);
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
+/// How many decoded operations [`CALL_BYTES`] covers.
+const OPERATIONS_INCLUDED: u64 = 4;
+
 /// Learner policy: only voting members serve the call.
 pub fn voters_only<Req>(_request: &Req) -> bool {
     false
@@ -72,25 +89,86 @@ impl Services {
         Ok(requires_leader)
     }
 
-    /// Returns the per-client limits and the key that identifies this client, or `None` if limits are disabled.
-    pub fn limits_for(
+    /// Reserves memory for a request before its message is read.
+    async fn receive(
         &self,
-        headers: &HeaderMap,
-        extensions: &Extensions,
+        body: RequestBody,
+        head: &request::Parts,
         remote: Option<SocketAddr>,
-    ) -> Option<(Arc<ClientLimits>, ClientKey)> {
-        let keyspace = self.keyspace();
-        let limits = Arc::clone(keyspace.client_limits()?);
-        if keyspace.auth().is_enabled()
-            && let Some(user) = keyspace.auth().try_resolve_user(&credentials(headers, extensions))
-        {
-            return Some((limits, ClientKey::User(user)));
+    ) -> Result<(Bytes, Permit), Status> {
+        let mut memory = self.throttle().pool(Resource::RequestMemory).empty_permit(remote);
+        let is_exempt = || head.extensions.get::<Exempt>().is_some();
+        if !memory.try_resize(CALL_BYTES) && !is_exempt() {
+            let error = self.throttle().reject(Resource::RequestMemory);
+            // A client that sends only headers must not get to keep its stream.
+            let discarded = async { discard(Announced::peek(body).await, &head.headers).await };
+            let _ = Box::pin(tokio::time::timeout(DISCARD_TIMEOUT, discarded)).await;
+            return Err(error.into());
         }
-        let client = match remote {
-            Some(address) => ClientKey::Address(address.ip()),
-            None => ClientKey::Local,
+
+        let bytes_max = self.options().receive_bytes_max;
+        let body = Announced::peek(body).await;
+        // An oversized message is rejected without being read.
+        let bytes =
+            Some(body.message_bytes).filter(|bytes| *bytes <= bytes_max).unwrap_or(0) as u64;
+        if bytes > CALL_BYTES / 8 && !memory.try_resize(CALL_BYTES + bytes) && !is_exempt() {
+            let error = self.throttle().reject(Resource::RequestMemory);
+            drop(memory);
+            let _ =
+                Box::pin(tokio::time::timeout(DISCARD_TIMEOUT, discard(body, &head.headers))).await;
+            return Err(error.into());
+        }
+
+        Ok((Requests::new(body, bytes_max).single().await?, memory))
+    }
+
+    /// Reserves memory for an HTTP request, and for the response that `handler` converts from that
+    /// of an RPC.
+    pub async fn throttle_http<F: Future<Output = HttpResponse>>(
+        &self,
+        mut request: Request<RequestBody>,
+        handler: impl FnOnce(Request<RequestBody>) -> F,
+    ) -> HttpResponse {
+        let remote = request.extensions().get::<ClientAddress>().map(|address| address.0);
+        // Base64 makes the largest request a third larger. Handlers do not buffer much more.
+        let bytes_max = self.options().receive_bytes_max as u64 / 3 * 4;
+        let bytes = request.body().size_hint().lower().min(bytes_max);
+        let _memory = match self.throttle().reserve(Resource::RequestMemory, remote, bytes) {
+            Ok(memory) => memory,
+            Err(error) => {
+                request.into_body().drain().await;
+                return http_response::error(StatusCode::TOO_MANY_REQUESTS, error.text());
+            }
         };
-        Some((limits, client))
+
+        let slot = ResponseSlot::default();
+        request.extensions_mut().insert(slot.clone());
+        let response = handler(request).await;
+
+        let is_buffered = matches!(response.body(), ResponseBody::Full(_));
+        match slot.0.lock().take().filter(|_| is_buffered) {
+            Some(memory) => response.map(|body| hold(body, memory)),
+            None => response,
+        }
+    }
+}
+
+/// Drops a rejected request. Receiving a large one is itself expensive, so this also makes its
+/// client back off.
+async fn discard(body: Announced, headers: &HeaderMap) {
+    let is_large = body.message_bytes >= BACKOFF_BYTES_MIN;
+    body.discard().await;
+
+    if is_large {
+        let timeout = precheck::timeout(headers).unwrap_or(Duration::MAX);
+        tokio::time::sleep(BACKOFF.min(timeout / 2)).await;
+    }
+}
+
+/// Releases the memory of an HTTP handler's previous call, which must not wait while it holds any.
+fn clear_response_slot(extensions: &Extensions) {
+    if let Some(slot) = extensions.get::<ResponseSlot>() {
+        slot.0.lock().take();
     }
 }
 
@@ -104,10 +182,6 @@ fn prepare_delegation(policy: RpcPolicy, extensions: &mut Extensions, remote: Op
     }
 }
 
-/// Up to this size, the response to a write is sent even if the client is over `--client-max-inflight-bytes`. The
-/// HTTP/2 stream itself already uses about this much memory.
-const SMALL_RESPONSE_BYTES: usize = 4096;
-
 /// A unary call in flight.
 pub struct Call {
     services: Services,
@@ -117,23 +191,16 @@ pub struct Call {
     pub headers: HeaderMap,
     /// Request extensions: the client's address and certificate.
     pub extensions: Extensions,
-    /// Memory reserved for a large range response, held until the response has been sent.
-    pub list_reservation: Mutex<Option<ListReservation>>,
+    /// The memory of the request, and of a response that no read has reserved memory for.
+    request_memory: Mutex<Permit>,
+    response_memory: Mutex<Option<Permit>>,
+    request_bytes: u64,
     audit: Audit,
     metrics: CallMetrics,
     rpc: &'static Rpc,
     remote: Option<SocketAddr>,
     request: RequestExcerpt,
     started: Instant,
-    /// Boxed, so that `Call` stays small when per-client limits are disabled.
-    reservation: Option<Box<BytesReservation>>,
-}
-
-/// The bytes that an in-flight request has reserved against its client's limit.
-struct BytesReservation {
-    limits: Arc<ClientLimits>,
-    client: ClientKey,
-    request: Reservation,
 }
 
 impl Call {
@@ -151,26 +218,11 @@ impl Call {
         let rpc = policy.rpc;
         let reject = |status: Status| Box::new(call::failure(status));
         let (parts, body) = request.into_parts();
-        let requests = Requests::new(body, services.options().receive_bytes_max);
-        let message = requests.single().await.map_err(reject)?;
+        let received = services.receive(body, &parts, remote).await;
+        let (message, request_memory) = received.map_err(reject)?;
 
         let mut extensions = parts.extensions;
-        let reservation = match policy.callers {
-            // The calls that the handler makes are limited instead.
-            Callers::Delegated => None,
-            _ => match services.limits_for(&parts.headers, &extensions, remote) {
-                None => None,
-                Some((limits, client)) => {
-                    let bytes = message.len() as u64;
-                    let request = limits.reserve(&client, Resource::Bytes, bytes);
-                    Some(Box::new(BytesReservation {
-                        request: request.map_err(|error| reject(error.into()))?,
-                        limits,
-                        client,
-                    }))
-                }
-            },
-        };
+        clear_response_slot(&extensions);
         let request: Req = call::decode(&message).map_err(reject)?;
         // As in grpc-go, an undecodable request is not counted as a call.
         let mut metrics = CallMetrics::start(rpc, &parts.headers);
@@ -203,14 +255,15 @@ impl Call {
             credentials,
             headers: parts.headers,
             extensions,
-            list_reservation: Mutex::default(),
+            request_memory: Mutex::new(request_memory),
+            response_memory: Mutex::default(),
+            request_bytes: message.len() as u64,
             audit,
             metrics,
             rpc,
             remote,
             request: RequestExcerpt::new(message),
             started: Instant::now(),
-            reservation,
         };
         Ok((call, request))
     }
@@ -235,6 +288,46 @@ impl Call {
         self.remote
     }
 
+    pub(crate) fn client(&self) -> Client<'_> {
+        let Self { services, headers, extensions, .. } = self;
+        Client { services, connection: self.remote, headers, extensions, arrived: self.started }
+    }
+
+    /// Runs a read, and keeps its memory reserved until the response has been sent.
+    pub(crate) async fn read<T: Send + 'static>(
+        &self,
+        kind: ReadKind,
+        read: impl Read<T>,
+    ) -> Result<T, RequestError> {
+        let (response, memory) = self.client().read(kind, read).await?;
+        *self.response_memory.lock() = memory;
+        Ok(response)
+    }
+
+    /// Proposes a write once it is its turn. `cost` describes `proposal`.
+    pub(crate) async fn propose<P: Proposal>(
+        &self,
+        cost: WriteCost,
+        proposal: P,
+    ) -> Result<P::Response, RequestError> {
+        let in_flight = self.admit_write(cost).await?;
+        let response = self.keyspace().propose(proposal, &self.credentials).await;
+        in_flight.finish(response.is_ok());
+        response
+    }
+
+    /// Waits until a write may be proposed.
+    pub(crate) async fn admit_write(&self, cost: WriteCost) -> Result<InFlight, RequestError> {
+        if cost.operations() > OPERATIONS_INCLUDED {
+            let mut memory = self.request_memory.lock();
+            let bytes = memory.amount() + cost.operations() * size_of::<RequestOp>() as u64;
+            memory.resize(bytes);
+        }
+        let (in_flight, memory) = self.client().admit_write(cost, self.request_bytes).await?;
+        *self.response_memory.lock() = memory;
+        Ok(in_flight)
+    }
+
     /// Runs the handler, inside the call's span if there is one.
     pub async fn run<F: Future>(&self, handler: F) -> F::Output {
         self.metrics.run(handler).await
@@ -251,43 +344,33 @@ impl Call {
             let (request, response) = (Some(&self.request), response.as_ref().ok());
             warn_slow_unary(self.rpc.path(), self.remote, elapsed, request, response);
         }
-        let outcome = response.and_then(|response| {
-            let length = response.encoded_len();
-            Ok((response, length, self.reserve_response(PREFIX_BYTES + length)?))
-        });
-        match outcome {
-            Ok((response, length, byte_reservation)) => {
-                self.metrics.sent(1, length);
-                self.metrics.end(Code::Ok);
-                let guards = Some((byte_reservation, self.list_reservation.into_inner()));
-                large_response::success(
-                    response,
-                    length,
-                    guards.filter(|guards| !matches!(guards, (None, None))),
-                )
-            }
+        let response = match response {
+            Ok(response) => response,
             Err(status) => {
                 self.metrics.end(status.code());
-                call::failure(status)
+                return call::failure(status);
             }
-        }
-    }
-
-    /// Swaps the request's byte reservation for one that covers the response. Returns `None` if no limit applies.
-    fn reserve_response(&mut self, bytes: usize) -> Result<Option<Reservation>, Status> {
-        let Some(reservation) = self.reservation.take() else {
-            return Ok(None);
         };
-        let BytesReservation { limits, client, request } = *reservation;
-        drop(request);
-        match limits.reserve(&client, Resource::Bytes, bytes as u64) {
-            Ok(byte_reservation) => Ok(Some(byte_reservation)),
-            Err(error) if self.rpc.is_idempotent() => Err(error.into()),
-            // Do not return `too many requests`: the client would retry a write that has already been executed.
-            Err(_) if bytes <= SMALL_RESPONSE_BYTES => Ok(None),
-            Err(_) => Err(Status::unknown(
-                "the request was executed, but its response exceeds --client-max-inflight-bytes",
-            )),
+        let length = response.encoded_len();
+        self.metrics.sent(1, length);
+        self.metrics.end(Code::Ok);
+        let response = large_response::success(response, length);
+
+        let mut request_memory = self.request_memory.into_inner();
+        let reserved = self.response_memory.into_inner();
+        // A write has been applied by now, so its response is sent even if that overdraws the pool.
+        let unreserved = length as u64 > CALL_BYTES / 2 && reserved.is_none();
+        if unreserved {
+            request_memory.resize(CALL_BYTES + length as u64);
+        }
+
+        match (reserved, self.extensions.get::<ResponseSlot>()) {
+            (Some(memory), Some(slot)) => {
+                *slot.0.lock() = Some(memory);
+                response
+            }
+            (Some(memory), None) => response.map(|body| hold(body, memory)),
+            (None, _) => response.map(|body| body.with_guard(request_memory)),
         }
     }
 }
@@ -307,6 +390,8 @@ pub struct StreamCall {
     pub remote: Option<SocketAddr>,
     /// The audit line for opening a server-streaming call.
     pub opening: Audit,
+    /// The memory of the stream. A handler grows it for what it keeps.
+    pub(crate) memory: Arc<Mutex<Permit>>,
     policy: RpcPolicy,
     caller: Caller,
     requires_leader: bool,
@@ -324,8 +409,10 @@ impl StreamCall {
         head: request::Parts,
         remote: Option<SocketAddr>,
         learner_may_serve: bool,
+        memory: Arc<Mutex<Permit>>,
     ) -> Result<Self, EtcdError> {
         let request::Parts { headers, mut extensions, .. } = head;
+        clear_response_slot(&extensions);
         let requires_leader =
             services.check_preconditions(&headers, learner_may_serve, CallType::BidiStream)?;
         let credentials = credentials(&headers, &extensions);
@@ -340,10 +427,17 @@ impl StreamCall {
             extensions,
             remote,
             opening: Audit::default(),
+            memory,
             policy,
             caller,
             requires_leader,
         })
+    }
+
+    /// The client, as if its next request had just arrived.
+    pub(crate) fn client(&self) -> Client<'_> {
+        let Self { services, headers, extensions, .. } = self;
+        Client { services, connection: self.remote, headers, extensions, arrived: Instant::now() }
     }
 
     /// Begins the audit line for one of the stream's requests.
@@ -394,19 +488,21 @@ where
     Resp: Message + 'static,
     F: Future<Output = Result<BoxStream<'static, Result<Resp, Status>>, Status>> + Send + 'static,
 {
-    let reservation = match reserve_stream(&services, &request, remote) {
+    let reservation = match reserve_stream(&services, remote) {
         Ok(reservation) => reservation,
         Err(error) => return call::failure(error.into()),
     };
 
+    let memory = Arc::clone(&reservation);
     let start = async move |request: Request<tonic::body::Body>| {
         let (head, body) = request.into_parts();
-        let message = Requests::new(body, services.options().receive_bytes_max).single().await?;
+        let (message, _memory) = services.receive(body.into(), &head, remote).await?;
         let request: Req = call::decode(&message)?;
         let caller = || Caller::new(&services, &head.headers, &head.extensions, remote);
         let audit = Audit::for_rpc(&services, policy, caller, &request);
 
-        let admitted = StreamCall::begin(services, policy, head, remote, learner_policy(&request));
+        let admitted =
+            StreamCall::begin(services, policy, head, remote, learner_policy(&request), memory);
         let responses = match admitted.await {
             Ok(call) => handler(StreamCall { opening: audit.clone(), ..call }, request).await,
             Err(error) => Err(error.into()),
@@ -417,7 +513,7 @@ where
     let response = counters::observe(policy.rpc, request, |request| async move {
         start(request).await.map_or_else(Status::into_http, call::streaming)
     });
-    with_reservation(response.await, reservation)
+    response.await.map(|body| body.with_guard(reservation))
 }
 
 /// Serves a bidirectional stream. `handler` returns the response body, and counts its messages.
@@ -429,7 +525,7 @@ pub async fn serve_bidi_stream(
     learner_may_serve: bool,
     handler: fn(StreamCall, Requests, CallMetrics) -> ResponseBody,
 ) -> Response<ResponseBody> {
-    let reservation = match reserve_stream(&services, &request, remote) {
+    let reservation = match reserve_stream(&services, remote) {
         Ok(reservation) => reservation,
         Err(error) => return call::failure(error.into()),
     };
@@ -437,10 +533,17 @@ pub async fn serve_bidi_stream(
     let (head, body) = request.into_parts();
     let requests = Requests::new(body, services.options().receive_bytes_max);
     let mut metrics = CallMetrics::start(policy.rpc, &head.headers);
-    match StreamCall::begin(services, policy, head, remote, learner_may_serve).await {
-        Ok(call) => {
-            with_reservation(call::with_body(handler(call, requests, metrics)), reservation)
-        }
+    match StreamCall::begin(
+        services,
+        policy,
+        head,
+        remote,
+        learner_may_serve,
+        Arc::clone(&reservation),
+    )
+    .await
+    {
+        Ok(call) => call::with_body(handler(call, requests, metrics).with_guard(reservation)),
         Err(error) => {
             let status = Status::from(error);
             metrics.end(status.code());
@@ -449,25 +552,10 @@ pub async fn serve_bidi_stream(
     }
 }
 
-/// Counts a stream against the client's limit. Returns `None` if limits are disabled.
 fn reserve_stream(
     services: &Services,
-    request: &Request<RequestBody>,
     remote: Option<SocketAddr>,
-) -> Result<Option<Reservation>, EtcdError> {
-    match services.limits_for(request.headers(), request.extensions(), remote) {
-        None => Ok(None),
-        Some((limits, client)) => limits.reserve(&client, Resource::Streams, 1).map(Some),
-    }
-}
-
-/// Keeps a reservation until the stream has ended.
-fn with_reservation(
-    response: Response<ResponseBody>,
-    reservation: Option<Reservation>,
-) -> Response<ResponseBody> {
-    match reservation {
-        None => response,
-        Some(reservation) => response.map(|body| body.with_guard(reservation)),
-    }
+) -> Result<Arc<Mutex<Permit>>, EtcdError> {
+    let memory = services.throttle().reserve(Resource::StreamMemory, remote, STREAM_BYTES)?;
+    Ok(Arc::new(Mutex::new(memory)))
 }

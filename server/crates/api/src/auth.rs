@@ -21,14 +21,18 @@ use metastore_telemetry::metrics::RequestKind;
 use tonic::Status;
 
 use crate::admission::Call;
+use crate::throttle::{Resource, WriteCost};
 
 /// Generates handlers that propose their request and respond with only a header.
 macro_rules! proposal_handlers {
     ($($function:ident: $variant:ident($request:ident) -> $response:ident;)*) => {
         $(pub async fn $function(call: &Call, request: $request) -> Result<$response, Status> {
             let proposal = Request::$variant(request);
-            let applied = call.keyspace().propose_auth(proposal, &call.credentials).await?;
-            let header = Some(call.keyspace().header_at(applied.revision));
+            let in_flight = call.admit_write(WriteCost::default()).await?;
+            let applied = call.keyspace().propose_auth(proposal, &call.credentials).await;
+            in_flight.finish(applied.is_ok());
+
+            let header = Some(call.keyspace().header_at(applied?.revision));
             Ok($response { header })
         })*
     };
@@ -73,6 +77,7 @@ pub async fn authenticate(
     call: &Call,
     AuthenticateRequest { name, password }: AuthenticateRequest,
 ) -> Result<AuthenticateResponse, Status> {
+    let _login = call.client().acquire(Resource::Logins, 1).await?;
     let (token, revision) = call.keyspace().authenticate(&name, &password).await?;
     Ok(AuthenticateResponse { header: Some(call.keyspace().header_at(revision)), token })
 }

@@ -259,7 +259,9 @@ pub struct WaiterGuard {
 impl WaiterGuard {
     /// Creates a guard that executes `request` on drop, unless [`WaiterGuard::disarm`] is called.
     pub fn new(session: &Session, request: TxnRequest) -> Self {
-        Self { session: session.clone(), request: Some(request) }
+        // The wait may fail because the client is throttled. Its key must go all the same.
+        let caller = session.caller.clone().with_extension(crate::throttle::Exempt);
+        Self { session: Session { caller }, request: Some(request) }
     }
 
     /// Disarms the guard, so that the key is not removed.

@@ -4,22 +4,21 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use metastore_auth::Identity;
 use metastore_keyspace::auth::Credentials;
-use metastore_keyspace::limits::ListBudget;
+
 use metastore_keyspace::{Keyspace, quota, slow_requests};
 use metastore_proto::RequestError;
-use metastore_proto::error_text::EtcdError;
+
 use metastore_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-    request_op, response_op,
+    request_op,
 };
-use metastore_store::Reader;
 use metastore_store::validate::{self, RangeStreamError};
+use metastore_store::{RangeChunk, RangeCursor, ReadBudget, Reader};
 use metastore_telemetry::metrics::{METRICS, RequestKind};
 use metastore_telemetry::traces;
 use opentelemetry::KeyValue;
@@ -27,13 +26,12 @@ use prost::Message;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
+use crate::throttle::{ReadKind, Resource, STREAM_BYTES, WriteCost};
 
 /// Keys in the first chunk of a stream; etcd's `initialStreamChunkLimit`.
 const FIRST_CHUNK_KEYS: usize = 10;
-/// Ranges of up to this many keys are tried inline on the runtime thread. Larger ones go to the blocking pool, where
-/// they do not stall other requests.
-const INLINE_KEYS_MAX: i64 = 1000;
-
+/// The size of chunks while many streams use memory.
+const SMALL_CHUNK_BYTES: usize = 64 << 10;
 /// Learner policy: learners serve only serializable reads.
 pub fn is_allowed_on_learner(request: &RangeRequest) -> bool {
     request.serializable
@@ -102,113 +100,9 @@ async fn prepare_range(
 }
 
 async fn read(call: &Call, request: &RangeRequest) -> Result<RangeResponse, RequestError> {
-    let keyspace = call.keyspace();
-    if is_bounded(request) {
-        if keyspace.list_budget().is_none() || !is_list(request) {
-            return read_bounded(keyspace, request).await;
-        }
-        // Even a page with few keys can be large, so a page skips the list budget (the memory limit for large range
-        // reads) only if it is small enough to read inline.
-        let (reader, request) = (keyspace.reader(), request.clone());
-        if let Some(response) =
-            run_small_read(keyspace, move || Ok(reader.try_range(&request)?)).await?
-        {
-            return Ok(response);
-        }
-    }
-    if let Some(budget) = keyspace.list_budget()
-        && !request.count_only
-    {
-        let ranges = std::slice::from_ref(request).iter();
-        Box::pin(reserve_list_memory(call, budget, ranges)).await?;
-    }
-    let reader = keyspace.reader();
-    let request = request.clone();
-    let response = Box::pin(run_blocking(move || Ok(reader.range(&request)?))).await?;
-    if let Some(budget) = keyspace.list_budget()
-        && let Some(reservation) = &mut *call.list_reservation.lock()
-    {
-        let bytes = response.encoded_len() as u64;
-        budget.adjust(reservation, response.kvs.len() as u64, bytes);
-    }
-    Ok(response)
-}
-
-/// Runs a bounded read inline, to save a thread switch. Falls back to the blocking pool if recent reads have been slow,
-/// or if this read needs more than about a millisecond.
-async fn read_bounded(
-    keyspace: &Arc<Keyspace>,
-    request: &RangeRequest,
-) -> Result<RangeResponse, RequestError> {
-    let record_latency = |keyspace: &Keyspace, request: &RangeRequest, started: Instant| {
-        if request.range_end.is_empty() {
-            keyspace.read_latency().record(started.elapsed());
-        }
-    };
-    if !keyspace.read_latency().is_high() {
-        let started = Instant::now();
-        if let Some(response) = keyspace.reader().try_range(request)? {
-            record_latency(keyspace, request, started);
-            return Ok(response);
-        }
-    }
-    let (keyspace, request) = (Arc::clone(keyspace), request.clone());
-    Box::pin(run_blocking(move || {
-        let started = Instant::now();
-        let response = keyspace.reader().range(&request)?;
-        record_latency(&keyspace, &request, started);
-        Ok(response)
-    }))
-    .await
-}
-
-/// Runs `read` inline, or on the blocking pool if recent reads have been slow.
-async fn run_small_read<T: Send + 'static>(
-    keyspace: &Keyspace,
-    read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
-) -> Result<T, RequestError> {
-    if keyspace.read_latency().is_high() { Box::pin(run_blocking(read)).await } else { read() }
-}
-
-async fn count_keys(
-    keyspace: &Arc<Keyspace>,
-    key: Bytes,
-    range_end: Bytes,
-) -> Result<u64, RequestError> {
-    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    Ok(u64::try_from(read_bounded(keyspace, &request).await?.count).unwrap_or(0))
-}
-
-/// Reserves memory for the responses to these ranges, waiting until enough of the list budget is free.
-async fn reserve_list_memory<'a>(
-    call: &Call,
-    budget: &ListBudget,
-    ranges: impl Iterator<Item = &'a RangeRequest> + Send,
-) -> Result<(), RequestError> {
-    let keyspace = call.keyspace();
-    let mut keys = 0_u64;
-    for range in ranges {
-        if !is_list(range) {
-            continue;
-        }
-        let count = count_keys(keyspace, range.key.clone(), range.range_end.clone()).await?;
-        // A range that is empty now may have had keys at an earlier revision.
-        let count = count.max(u64::from(range.revision > 0));
-        let limit = u64::try_from(range.limit).ok().filter(|limit| *limit > 0);
-        keys = keys.saturating_add(count.min(limit.unwrap_or(count)));
-    }
-    let null_key = Bytes::from_static(b"\0");
-    let total_keys = count_keys(keyspace, null_key.clone(), null_key).await?;
-    let size = keyspace.space().used_bytes();
-    let bytes_per_key = size.checked_div(total_keys).unwrap_or(0);
-    let timeout = keyspace.replication().request_timeout();
-    match tokio::time::timeout(timeout, budget.reserve(keys, bytes_per_key)).await {
-        Ok(reservation) => {
-            *call.list_reservation.lock() = reservation;
-            Ok(())
-        }
-        Err(_) => Err(EtcdError::RequestTooManyRequests.into()),
-    }
+    let kind = if request.range_end.is_empty() { ReadKind::Point } else { ReadKind::Range };
+    let (reader, request) = (call.keyspace().reader(), request.clone());
+    call.read(kind, move |budget: &ReadBudget<'_>| reader.try_range(&request, budget)).await
 }
 
 /// Handles `KV.Put`.
@@ -223,7 +117,7 @@ pub async fn put(call: &Call, request: PutRequest) -> Result<PutResponse, Status
     validate::put(&request)?;
     let key = traces::is_enabled().then(|| traces::text(&request.key));
     let attributes = || vec![KeyValue::new("key", key.unwrap_or_default())];
-    let proposal = pin!(keyspace.propose(request, &call.credentials));
+    let proposal = pin!(call.propose(WriteCost::of_put(&request), request));
     let mut response = traces::in_span("put", attributes, proposal).await?;
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -241,7 +135,7 @@ pub async fn delete_range(
             KeyValue::new("range_end", traces::text(&request.range_end)),
         ]
     });
-    let proposal = pin!(keyspace.propose(request, &call.credentials));
+    let proposal = pin!(call.propose(WriteCost::of_delete(&request), request));
     let attributes = || attributes.unwrap_or_default();
     let mut response = traces::in_span("delete_range", attributes, proposal).await?;
     keyspace.complete_header(&mut response.header);
@@ -264,7 +158,7 @@ pub async fn txn(call: &Call, request: TxnRequest) -> Result<TxnResponse, Status
         traces::in_span("txn", attributes, handler).await?
     } else {
         let compare_key = request.compare.first().map(|compare| compare.key.clone());
-        let proposal = pin!(keyspace.propose(request, &call.credentials));
+        let proposal = pin!(call.propose(WriteCost::of_txn(&request), request));
         let response: TxnResponse = traces::in_span("txn", attributes, proposal).await?;
         if !response.succeeded
             && let Some(key) = compare_key
@@ -309,30 +203,8 @@ async fn read_txn(
     reader: Arc<Reader>,
     request: Arc<TxnRequest>,
 ) -> Result<TxnResponse, RequestError> {
-    let keyspace = call.keyspace();
-    let budget = keyspace.list_budget().filter(|_| range_ops(&request).any(is_list));
-    if is_bounded_txn(&request) && (budget.is_some() || !keyspace.read_latency().is_high()) {
-        let (reader, request) = (reader.clone(), Arc::clone(&request));
-        if let Some(response) =
-            run_small_read(keyspace, move || Ok(reader.try_read_only_txn(&request)?)).await?
-        {
-            return Ok(response);
-        }
-    }
-    if let Some(budget) = budget {
-        Box::pin(reserve_list_memory(call, budget, range_ops(&request))).await?;
-    }
-    let response = Box::pin(run_blocking(move || Ok(reader.read_only_txn(&request)?))).await?;
-    if let Some(budget) = budget
-        && let Some(reservation) = &mut *call.list_reservation.lock()
-    {
-        let keys = response.responses.iter().map(|operation| match &operation.response {
-            Some(response_op::Response::ResponseRange(range)) => range.kvs.len() as u64,
-            _ => 0,
-        });
-        budget.adjust(reservation, keys.sum(), response.encoded_len() as u64);
-    }
-    Ok(response)
+    let read = move |budget: &ReadBudget<'_>| reader.try_read_only_txn(&request, budget);
+    call.read(ReadKind::Range, read).await
 }
 
 /// Checks permissions for a read-only transaction and returns the client's identity.
@@ -359,7 +231,7 @@ pub async fn compact(
     let CompactionRequest { revision, physical } = request;
     let attributes =
         || vec![KeyValue::new("is_physical", physical), KeyValue::new("rev", revision)];
-    let proposal = keyspace.propose(request, &call.credentials);
+    let proposal = call.propose(WriteCost::default(), request);
     let mut response = traces::in_span("compact", attributes, proposal).await?;
     if physical {
         keyspace.compaction().wait_finished(revision).await;
@@ -378,17 +250,8 @@ pub async fn range_stream(
     })?;
     let keyspace = Arc::clone(call.keyspace());
     let identity = prepare_range(&keyspace, &call.credentials, &request).await?;
-    let chunks = stream_range(Arc::clone(&keyspace), request);
+    let chunks = stream_range(call, request);
     Ok(recheck_auth_at_end(keyspace, identity, chunks).boxed())
-}
-
-/// The top-level range operations of a transaction. A read-only transaction contains no nested transactions.
-fn range_ops(request: &TxnRequest) -> impl Iterator<Item = &RangeRequest> {
-    let operations = request.success.iter().chain(&request.failure);
-    operations.filter_map(|operation| match operation.request.as_ref()? {
-        request_op::Request::RequestRange(range) => Some(range),
-        _ => None,
-    })
 }
 
 /// The attributes of etcd's range span. Only built while tracing is enabled.
@@ -442,46 +305,6 @@ fn observe_range(started: Instant, success: bool) {
     METRICS.range_duration[usize::from(success)].observe(started.elapsed().as_secs_f64());
 }
 
-pub(crate) async fn run_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
-) -> Result<T, RequestError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(_) => Err(EtcdError::Stopped.into()),
-    }
-}
-
-/// Whether the read can hold more than one key-value pair in memory.
-fn is_list(request: &RangeRequest) -> bool {
-    !request.range_end.is_empty()
-        && !request.count_only
-        && (request.limit != 1 || !is_bounded(request))
-}
-
-/// Whether the read is cheap enough to try inline: a single key, a count at the current revision, or a small page
-/// without sorting or revision filters.
-fn is_bounded(request: &RangeRequest) -> bool {
-    request.range_end.is_empty()
-        || (request.count_only && request.revision <= 0)
-        || (request.limit > 0
-            && request.limit <= INLINE_KEYS_MAX
-            && request.sort_order == 0
-            && request.min_mod_revision == 0
-            && request.max_mod_revision == 0
-            && request.min_create_revision == 0
-            && request.max_create_revision == 0)
-}
-
-fn is_bounded_txn(request: &TxnRequest) -> bool {
-    let max_keys = |range: &RangeRequest| {
-        if range.range_end.is_empty() || range.count_only { 1 } else { range.limit }
-    };
-    let mut compares = request.compare.iter();
-    compares.all(|compare| compare.range_end.is_empty())
-        && range_ops(request).all(is_bounded)
-        && range_ops(request).map(max_keys).sum::<i64>() <= INLINE_KEYS_MAX
-}
-
 /// Passes the chunks through, then fails the stream if users or roles changed meanwhile.
 fn recheck_auth_at_end(
     keyspace: Arc<Keyspace>,
@@ -499,12 +322,43 @@ fn first_chunk_keys(request: &RangeRequest) -> usize {
     if request.limit < 0 { usize::MAX } else { FIRST_CHUNK_KEYS }
 }
 
+/// Reads the next chunk. If the stream cannot get the memory for it, `keys` is reduced.
+///
+/// A client may read its streams in any order, so an unread chunk must not make others wait. It
+/// counts as the stream's own memory instead.
+async fn read_chunk(
+    call: &StreamCall,
+    cursor: &mut RangeCursor,
+    keys: &mut usize,
+) -> Result<RangeChunk, RequestError> {
+    loop {
+        let (start, limit) = (cursor.clone(), *keys);
+        let read = move |budget: &ReadBudget<'_>| {
+            let mut cursor = start.clone();
+            let chunk = cursor.next_chunk(limit, budget)?;
+            Ok(chunk.map(|chunk| (chunk, cursor, budget.retained_bytes())))
+        };
+        let ((chunk, advanced, bytes), _memory) = call.client().read(ReadKind::Range, read).await?;
+
+        // The previous chunk may still be in the connection's buffer.
+        if call.memory.lock().try_resize(STREAM_BYTES + 2 * bytes) {
+            *cursor = advanced;
+            return Ok(chunk);
+        }
+        if chunk.kvs.len() <= 1 {
+            return Err(call.services.throttle().reject(Resource::StreamMemory).into());
+        }
+        *keys = chunk.kvs.len() / 2;
+    }
+}
+
 /// Streams a range at a single revision. Only the last chunk has the header, `more` and `count`.
 fn stream_range(
-    keyspace: Arc<Keyspace>,
+    call: StreamCall,
     request: RangeRequest,
 ) -> impl Stream<Item = Result<RangeStreamResponse, Status>> + Send {
-    let chunk_bytes = keyspace.options().request_bytes_max;
+    let keyspace = Arc::clone(call.keyspace());
+
     async_stream::try_stream! {
         let mut cursor = keyspace
             .reader()
@@ -513,14 +367,9 @@ fn stream_range(
         let mut chunk_keys = first_chunk_keys(&request);
         loop {
             let read_started = Instant::now();
-            let (advanced_cursor, chunk) = run_blocking(move || {
-                let chunk = cursor.next_chunk(chunk_keys);
-                Ok((cursor, chunk))
-            })
-            .await?;
-            cursor = advanced_cursor;
+            let chunk = read_chunk(&call, &mut cursor, &mut chunk_keys).await;
             observe_range(read_started, chunk.is_ok());
-            let chunk = chunk.map_err(RequestError::from)?;
+            let chunk = chunk?;
             let done = chunk.done;
             let mut response = RangeResponse {
                 kvs: chunk.kvs,
@@ -536,6 +385,8 @@ fn stream_range(
             if done {
                 return;
             }
+            let is_memory_scarce = call.services.throttle().pool(Resource::StreamMemory).is_busy();
+            let chunk_bytes = if is_memory_scarce { SMALL_CHUNK_BYTES } else { keyspace.options().request_bytes_max };
             // Double or halve the keys per chunk, so that a chunk's encoded size approaches the maximum request size.
             if size < chunk_bytes / 2 {
                 chunk_keys = chunk_keys.saturating_mul(2);

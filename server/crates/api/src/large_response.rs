@@ -1,4 +1,4 @@
-//! Encodes large range responses in chunks, as the client reads them.
+//! Encodes large responses in chunks, as the client reads them.
 //!
 //! Encoding such a response in one piece would double its memory use and block the runtime thread during the copy.
 
@@ -9,55 +9,111 @@ use bytes::{Bytes, BytesMut};
 use http::Response;
 use metastore_grpc::frame::{self, PREFIX_BYTES};
 use metastore_grpc::{ResponseBody, call};
-use metastore_proto::etcdserverpb::RangeResponse;
-use prost::{Message, encoding};
+use metastore_proto::EncodedKeyValue;
+use metastore_proto::etcdserverpb::response_op::Response as OpResponse;
+use metastore_proto::etcdserverpb::{DeleteRangeResponse, RangeResponse, ResponseOp, TxnResponse};
+use prost::Message;
+use prost::encoding::{self, WireType};
 
 /// Smaller responses are encoded in one piece.
 const LARGE_BYTES: usize = 256 << 10;
 const CHUNK_BYTES: usize = 64 << 10;
-/// The field number of `RangeResponse.kvs`.
-const KVS_TAG: u32 = 2;
 
-/// Builds a success response. `length` is the encoded size of `message`. `guard` is held until the response is sent.
+/// Field numbers.
+mod tag {
+    pub const KVS: u32 = 2;
+    pub const PREV_KVS: u32 = 3;
+    pub const RESPONSES: u32 = 3;
+    pub const RESPONSE_RANGE: u32 = 1;
+    pub const RESPONSE_DELETE_RANGE: u32 = 3;
+    pub const RESPONSE_TXN: u32 = 4;
+}
+
+type Chunks = Box<dyn Iterator<Item = Bytes> + Send>;
+
+/// Builds a success response. `length` is the encoded size of `message`.
 pub(crate) fn success(
     mut message: impl Message + 'static,
     length: usize,
-    guard: Option<impl Send + Sync + 'static>,
 ) -> Response<ResponseBody> {
-    let response = match (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>() {
-        Some(list) if length >= LARGE_BYTES => {
-            call::with_body(ResponseBody::from_chunks(chunks(std::mem::take(list), length)))
-        }
-        _ => call::success(message),
+    let Some(chunks) = (length >= LARGE_BYTES).then(|| take_chunks(&mut message)).flatten() else {
+        return call::success(message);
     };
-    match guard {
-        None => response,
-        Some(guard) => response.map(|body| body.with_guard(guard)),
-    }
+
+    let mut prefix = BytesMut::with_capacity(PREFIX_BYTES);
+    frame::put_prefix(length, &mut prefix);
+    call::with_body(ResponseBody::from_chunks(iter::once(prefix.freeze()).chain(chunks)))
 }
 
-fn chunks(list: RangeResponse, length: usize) -> impl Iterator<Item = Bytes> {
-    let RangeResponse { header, kvs, more, count } = list;
-    let mut head = BytesMut::with_capacity(PREFIX_BYTES);
-    frame::put_prefix(length, &mut head);
-    RangeResponse { header, ..RangeResponse::default() }.encode_raw(&mut head);
-    let mut pairs = kvs.into_iter().peekable();
-    let middle = iter::from_fn(move || {
-        let size = |pair: &_| encoding::message::encoded_len(KVS_TAG, pair);
+/// Returns `None`, and leaves the message as it is, unless its type can hold many pairs.
+fn take_chunks(message: &mut dyn Any) -> Option<Chunks> {
+    use std::mem::take;
+
+    (message.downcast_mut().map(take).map(range))
+        .or_else(|| message.downcast_mut().map(take).map(delete))
+        .or_else(|| message.downcast_mut().map(take).map(txn))
+}
+
+fn range(response: RangeResponse) -> Chunks {
+    let RangeResponse { header, kvs, more, count } = response;
+    let head = whole(&RangeResponse { header, ..RangeResponse::default() });
+    let tail = whole(&RangeResponse { more, count, ..RangeResponse::default() });
+    Box::new(head.chain(pairs(tag::KVS, kvs)).chain(tail))
+}
+
+fn delete(mut response: DeleteRangeResponse) -> Chunks {
+    let previous = std::mem::take(&mut response.prev_kvs);
+    Box::new(whole(&response).chain(pairs(tag::PREV_KVS, previous)))
+}
+
+fn txn(mut response: TxnResponse) -> Chunks {
+    let operations = std::mem::take(&mut response.responses);
+    Box::new(whole(&response).chain(operations.into_iter().flat_map(operation)))
+}
+
+fn operation(operation: ResponseOp) -> Chunks {
+    let length = operation.encoded_len();
+    let content = match operation.response {
+        Some(OpResponse::ResponseRange(it)) => {
+            field(tag::RESPONSE_RANGE, it.encoded_len(), range(it))
+        }
+        Some(OpResponse::ResponseDeleteRange(it)) => {
+            field(tag::RESPONSE_DELETE_RANGE, it.encoded_len(), delete(it))
+        }
+        Some(OpResponse::ResponseTxn(it)) => field(tag::RESPONSE_TXN, it.encoded_len(), txn(it)),
+        response => whole(&ResponseOp { response }),
+    };
+    field(tag::RESPONSES, length, content)
+}
+
+/// A field whose value is a message of this length.
+fn field(tag: u32, length: usize, content: Chunks) -> Chunks {
+    let mut head = Vec::new();
+    encoding::encode_key(tag, WireType::LengthDelimited, &mut head);
+    encoding::encode_varint(length as u64, &mut head);
+    Box::new(iter::once(head.into()).chain(content))
+}
+
+fn whole(message: &impl Message) -> Chunks {
+    let bytes = Bytes::from(message.encode_to_vec());
+    Box::new(Some(bytes).filter(|bytes| !bytes.is_empty()).into_iter())
+}
+
+fn pairs(tag: u32, pairs: Vec<EncodedKeyValue>) -> Chunks {
+    let mut pairs = pairs.into_iter().peekable();
+    Box::new(iter::from_fn(move || {
+        let size = |pair: &_| encoding::message::encoded_len(tag, pair);
         let mut chunk = Vec::with_capacity(CHUNK_BYTES.max(size(pairs.peek()?)));
         while let Some(pair) = pairs.next_if(|pair| chunk.len() + size(pair) <= chunk.capacity()) {
-            encoding::message::encode(KVS_TAG, &pair, &mut chunk);
+            encoding::message::encode(tag, &pair, &mut chunk);
         }
         Some(chunk.into())
-    });
-    let tail = RangeResponse { more, count, ..RangeResponse::default() }.encode_to_vec();
-    iter::once(head.freeze()).chain(middle).chain([tail.into()])
+    }))
 }
 
 #[cfg(test)]
 mod tests {
-    use metastore_proto::EncodedKeyValue;
-    use metastore_proto::etcdserverpb::ResponseHeader;
+    use metastore_proto::etcdserverpb::{PutResponse, ResponseHeader};
 
     use super::*;
 
@@ -70,8 +126,28 @@ mod tests {
             more: true,
             count: 900,
         };
-        let chunks: Vec<Bytes> = chunks(list.clone(), list.encoded_len()).collect();
+        let deletion =
+            DeleteRangeResponse { header: list.header, deleted: 3, prev_kvs: list.kvs.clone() };
+        let txn = |responses: Vec<OpResponse>| {
+            let responses = responses.into_iter().map(|it| ResponseOp { response: Some(it) });
+            TxnResponse { header: list.header, succeeded: true, responses: responses.collect() }
+        };
+        let outer = txn(vec![
+            OpResponse::ResponsePut(PutResponse::default()),
+            OpResponse::ResponseRange(RangeResponse::default()),
+            OpResponse::ResponseTxn(txn(vec![OpResponse::ResponseRange(list.clone())])),
+            OpResponse::ResponseDeleteRange(deletion.clone()),
+        ]);
+
+        check(outer);
+        check(deletion);
+        check(list);
+    }
+
+    fn check(mut message: impl Message + 'static) {
+        let expected = message.encode_to_vec();
+        let chunks: Vec<Bytes> = take_chunks(&mut message).expect("it can hold pairs").collect();
         assert!(chunks.iter().all(|chunk| chunk.len() < CHUNK_BYTES + 10));
-        assert!(chunks.concat() == frame::encode(&list));
+        assert!(chunks.concat() == expected);
     }
 }

@@ -1,10 +1,11 @@
 //! The Lease service.
 
+use std::sync::Arc;
+
 use futures::StreamExt;
 use metastore_grpc::call::{self, Requests};
 use metastore_grpc::{CallMetrics, ResponseBody};
 use metastore_keyspace::quota::LEASE_COST;
-use metastore_proto::LeaseId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
@@ -12,6 +13,7 @@ use metastore_proto::etcdserverpb::{
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
 use metastore_proto::internal::LeaseRevokeCommand;
+use metastore_proto::{LeaseId, RequestError};
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::traces;
 use opentelemetry::KeyValue;
@@ -20,7 +22,7 @@ use rand::Rng;
 use tonic::{Code, Status};
 
 use crate::admission::{Call, StreamCall};
-use crate::key_value::run_blocking;
+use crate::throttle::{Resource, WriteCost};
 
 pub async fn grant(
     call: &Call,
@@ -36,7 +38,7 @@ pub async fn grant(
         .map_err(|_| EtcdError::LeaseTTLTooLarge)?;
     let (id, ttl) = (request.id, request.ttl);
     let attributes = || vec![KeyValue::new("id", id), KeyValue::new("ttl", ttl)];
-    let proposal = keyspace.propose(request, &call.credentials);
+    let proposal = call.propose(WriteCost::default(), request);
     let mut response = traces::in_span("lease_grant", attributes, proposal).await?;
     keyspace.complete_header(&mut response.header);
     Ok(response)
@@ -48,7 +50,7 @@ pub async fn revoke(
 ) -> Result<LeaseRevokeResponse, Status> {
     let command = LeaseRevokeCommand { id, expired_in_term: 0 };
     let attributes = || vec![KeyValue::new("id", id)];
-    let proposal = call.keyspace().propose(command, &call.credentials);
+    let proposal = call.propose(WriteCost::default(), command);
     let mut response = traces::in_span("lease_revoke", attributes, proposal).await?;
     call.keyspace().complete_header(&mut response.header);
     Ok(response)
@@ -59,6 +61,14 @@ pub async fn time_to_live(
     request: LeaseTimeToLiveRequest,
 ) -> Result<LeaseTimeToLiveResponse, Status> {
     let keyspace = call.keyspace();
+    let has_many_keys =
+        || keyspace.reader().try_lease_keys(LeaseId(request.id)).map(|keys| keys.is_none());
+    let _thread = if request.keys && has_many_keys().map_err(RequestError::from)? {
+        Some(call.client().acquire(Resource::LongReads, 1).await?)
+    } else {
+        None
+    };
+
     let mut response = keyspace.lease_time_to_live(&request).await?;
     if request.keys {
         // Check permissions on the keys in the response, because the lease's keys may have changed since the read.
@@ -70,20 +80,28 @@ pub async fn time_to_live(
 
 pub async fn leases(call: &Call, _: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Status> {
     let keyspace = call.keyspace();
-    let mut leases = keyspace.leases().ids_by_expiry();
-    if keyspace.auth().is_enabled() {
-        let identity = keyspace.identify(&call.credentials).await?;
-        let (state, reader) = (keyspace.auth().state(), keyspace.reader());
+    let identity = keyspace.identify(&call.credentials).await?;
+    let shared = Arc::clone(keyspace);
+
+    let list = move |is_cancelled: &dyn Fn() -> bool| {
+        let leases = shared.leases().ids_by_expiry();
+        if !shared.auth().is_enabled() {
+            return Ok(leases);
+        }
+
         // For a non-root user, this reads the keys of every lease.
-        leases = run_blocking(move || {
-            state.check_authenticated(identity.as_ref())?;
-            for id in &leases {
-                state.check_lease_read(identity.as_ref(), &*reader, *id)?;
+        let (state, reader) = (shared.auth().state(), shared.reader());
+        state.check_authenticated(identity.as_ref())?;
+        for id in &leases {
+            if is_cancelled() {
+                return Err(EtcdError::Canceled.into());
             }
-            Ok(leases)
-        })
-        .await?;
-    }
+            state.check_lease_read(identity.as_ref(), &*reader, *id)?;
+        }
+        Ok(leases)
+    };
+    let leases = call.client().run_long(list).await?;
+
     Ok(LeaseLeasesResponse {
         header: Some(keyspace.header()),
         leases: leases.into_iter().map(|LeaseId(id)| LeaseStatus { id }).collect(),

@@ -31,10 +31,12 @@ mod policy;
 pub mod routes;
 mod services;
 mod snapshot;
+mod throttle;
 mod watch;
 
 pub use audit::Audit;
 pub use services::{Services, ServicesOptions};
+pub use throttle::ThrottleOptions;
 
 /// Internals exposed for this crate's tests.
 #[doc(hidden)]

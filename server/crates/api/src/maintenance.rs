@@ -22,8 +22,8 @@ use metastore_telemetry::recent::event;
 use tonic::Status;
 
 use crate::admission::{Call, StreamCall};
-use crate::key_value::run_blocking;
 use crate::snapshot::snapshot_stream;
+use crate::throttle::Resource;
 
 pub async fn alarm(call: &Call, request: AlarmRequest) -> Result<AlarmResponse, Status> {
     let keyspace = call.keyspace();
@@ -75,7 +75,10 @@ pub async fn scrub(call: &Call, _: ScrubRequest) -> Result<ScrubResponse, Status
 pub async fn hash(call: &Call, _: HashRequest) -> Result<HashResponse, Status> {
     let reader = call.keyspace().reader();
     let started = Instant::now();
-    let (hash, revision) = run_blocking(move || Ok((reader.hash()?, reader.revision()))).await?;
+    let hash = move |is_cancelled: &dyn Fn() -> bool| {
+        Ok((reader.hash_until(is_cancelled)?, reader.revision()))
+    };
+    let (hash, revision) = call.client().run_long(hash).await?;
     METRICS.hash.observe(started.elapsed().as_secs_f64());
     Ok(HashResponse { header: Some(call.keyspace().header_at(revision)), hash })
 }
@@ -94,7 +97,10 @@ pub async fn hash_kv(
         });
     }
     let started = Instant::now();
-    let hash = keyspace.hash_kv(revision).await?;
+    let reader = keyspace.reader();
+    let hash =
+        move |is_cancelled: &dyn Fn() -> bool| Ok(reader.hash_kv_until(revision, is_cancelled)?);
+    let hash = call.client().run_long(hash).await?;
     METRICS.hash_revision.observe(started.elapsed().as_secs_f64());
     Ok(keyspace.hash_response(&hash))
 }
@@ -103,11 +109,12 @@ pub async fn snapshot(
     call: StreamCall,
     _: SnapshotRequest,
 ) -> Result<BoxStream<'static, Result<SnapshotResponse, Status>>, Status> {
+    let permit = call.client().acquire(Resource::Snapshots, 1).await?;
     let id = call.member().replication.member_id;
     event(Level::Info, format!("A client is downloading a snapshot from {id:x}"));
     let engine = call.keyspace().reader().engine();
     let version = call.member().member_list.current().snapshot_storage_version();
-    Ok(snapshot_stream(engine, version).boxed())
+    Ok(snapshot_stream(engine, version, permit).boxed())
 }
 
 pub async fn move_leader(

@@ -9,6 +9,7 @@ use metastore_telemetry::audit::AuditLevel;
 
 use crate::early_progress::EarlyProgress;
 use crate::policy::Flags;
+use crate::throttle::{Throttle, ThrottleOptions};
 
 /// Options of the services.
 #[derive(Clone, Copy, Debug)]
@@ -23,6 +24,8 @@ pub struct ServicesOptions {
     pub flags: Flags,
     /// `--audit-level`, or `None` for no audit log.
     pub audit_level: Option<AuditLevel>,
+    /// The limits that protect against overload.
+    pub throttle: ThrottleOptions,
 }
 
 /// All services of a member.
@@ -40,6 +43,7 @@ struct Inner {
     mirror: Option<Arc<Mirror>>,
     options: ServicesOptions,
     early_progress: Option<EarlyProgress>,
+    throttle: Throttle,
 }
 
 impl Services {
@@ -50,6 +54,7 @@ impl Services {
             mirror,
             options,
             early_progress: options.early_progress.then(EarlyProgress::default),
+            throttle: Throttle::new(&options.throttle),
         }))
     }
 
@@ -65,6 +70,10 @@ impl Services {
     /// Returns `None` unless `--enable-early-watch-progress` is on.
     pub(crate) fn early_progress(&self) -> Option<&EarlyProgress> {
         self.0.early_progress.as_ref()
+    }
+
+    pub(crate) fn throttle(&self) -> &Throttle {
+        &self.0.throttle
     }
 
     /// The options of the services.

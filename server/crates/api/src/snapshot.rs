@@ -1,11 +1,16 @@
 //! Maintenance.Snapshot: streams the store as an etcd database without blocking other requests.
 
+use std::future::ready;
 use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use metastore_etcd_files::export::{FileReceiver, export};
+use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_proto::human_bytes;
 use metastore_store::engine::SharedEngine;
@@ -14,6 +19,8 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+
+use crate::throttle::{Permit, STALL_TIMEOUT};
 
 /// Bytes of the database in each message, as in etcd.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -26,20 +33,30 @@ const BATCH_MESSAGES: usize = 8;
 pub fn snapshot_stream(
     engine: SharedEngine,
     storage_version: String,
+    permit: Permit,
 ) -> impl Stream<Item = Result<SnapshotResponse, Status>> {
     let (messages, stream) = mpsc::channel(1);
+    let is_complete = Arc::new(AtomicBool::new(false));
+    let was_complete = Arc::clone(&is_complete);
+
     // A slow client blocks the export, so the export must not run on a runtime thread.
     tokio::task::spawn_blocking(move || {
-        let mut sender = Sender::new(messages, storage_version);
+        let mut sender = Sender::new(messages, storage_version, permit);
         match export(&engine, &mut sender) {
-            Ok(()) => sender.finish(),
+            Ok(()) => is_complete.store(sender.finish(), Ordering::Release),
             Err(error) if error.is_disconnected() => {
                 tracing::info!("the client disconnected before the database snapshot was complete");
             }
             Err(error) => sender.fail(&error.to_string()),
         }
     });
-    ReceiverStream::new(stream).flat_map(futures::stream::iter)
+
+    // An export that was given up must not look like a complete one.
+    let end = futures::stream::once(async move { was_complete.load(Ordering::Acquire) });
+    let failure = end
+        .filter(|is_complete| ready(!is_complete))
+        .map(|_| Err(EtcdError::RequestTooManyRequests.into()));
+    ReceiverStream::new(stream).flat_map(futures::stream::iter).chain(failure)
 }
 
 type Batch = Vec<Result<SnapshotResponse, Status>>;
@@ -54,10 +71,11 @@ struct Sender {
     sent_bytes: u64,
     started: Instant,
     storage_version: String,
+    permit: Permit,
 }
 
 impl Sender {
-    fn new(messages: mpsc::Sender<Batch>, storage_version: String) -> Self {
+    fn new(messages: mpsc::Sender<Batch>, storage_version: String, permit: Permit) -> Self {
         Self {
             messages,
             batch: Batch::new(),
@@ -67,6 +85,7 @@ impl Sender {
             sent_bytes: 0,
             started: Instant::now(),
             storage_version,
+            permit,
         }
     }
 
@@ -81,9 +100,20 @@ impl Sender {
         if self.batch.len() < BATCH_MESSAGES && self.sent_bytes < self.total_bytes {
             return Ok(());
         }
-        self.messages
-            .blocking_send(std::mem::take(&mut self.batch))
-            .map_err(|_| io::ErrorKind::BrokenPipe.into())
+        let batch = std::mem::take(&mut self.batch);
+        tokio::runtime::Handle::current().block_on(self.send_batch(batch))
+    }
+
+    /// Fails if the client is gone, or if it has stopped reading while another one waits.
+    async fn send_batch(&self, batch: Batch) -> io::Result<()> {
+        let mut send = pin!(self.messages.send(batch));
+        loop {
+            match tokio::time::timeout(STALL_TIMEOUT, &mut send).await {
+                Ok(Ok(())) => return Ok(()),
+                Err(_) if !self.permit.is_contended() => {}
+                Ok(Err(_)) | Err(_) => return Err(io::ErrorKind::BrokenPipe.into()),
+            }
+        }
     }
 
     fn send_chunk(&mut self) -> io::Result<()> {
@@ -93,10 +123,10 @@ impl Sender {
         self.send(chunk.into())
     }
 
-    /// Sends the final message: the SHA-256 digest of the file.
-    fn finish(mut self) {
+    /// Sends the final message: the SHA-256 digest of the file. Returns whether it was sent.
+    fn finish(&mut self) -> bool {
         if !self.chunk.is_empty() && self.send_chunk().is_err() {
-            return;
+            return false;
         }
         let digest = Bytes::copy_from_slice(&self.hash.clone().finalize());
         tracing::info!(
@@ -104,7 +134,8 @@ impl Sender {
             "checksum-size" = digest.len(),
             "sending database sha256 checksum to client"
         );
-        if self.send(digest).is_ok() {
+        let was_sent = self.send(digest).is_ok();
+        if was_sent {
             let took = self.started.elapsed();
             METRICS.engine_snapshot.observe(took.as_secs_f64());
             tracing::info!(
@@ -115,12 +146,14 @@ impl Sender {
                 "successfully sent database snapshot to client"
             );
         }
+        was_sent
     }
 
     fn fail(self, reason: &str) {
         tracing::warn!(error = reason, "failed to export the database");
+        let failure = self.send_batch(vec![Err(Status::unknown(reason.to_owned()))]);
         // The client may already be gone.
-        let _ = self.messages.blocking_send(vec![Err(Status::unknown(reason.to_owned()))]);
+        let _ = tokio::runtime::Handle::current().block_on(failure);
     }
 }
 

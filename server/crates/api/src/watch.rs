@@ -1,7 +1,7 @@
 //! The Watch service. Each stream is a response body polled by the connection, with no task or channel of its own.
 //! Queued responses are coalesced into one HTTP/2 frame.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,7 +14,7 @@ use http_body::{Body as HttpBody, Frame};
 use metastore_grpc::call::{self, Requests};
 use metastore_grpc::frame::{self, PREFIX_BYTES};
 use metastore_grpc::{CallMetrics, ResponseBody};
-use metastore_keyspace::limits::{Reservation, Resource};
+
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest, watch_request::RequestUnion,
@@ -22,12 +22,14 @@ use metastore_proto::etcdserverpb::{
 use metastore_proto::{MemberId, Term, WATCH_BATCH_EVENTS_KEY};
 use metastore_telemetry::metrics::METRICS;
 use metastore_watch::WatchOutput;
+
 use tokio::time::{Sleep, sleep};
 use tonic::{Code, Status};
 
 use crate::admission::StreamCall;
 use crate::audit::Audit;
 use crate::early_progress::TrackedStream;
+use crate::throttle::{Permit, Resource};
 
 /// Queued responses are coalesced into one data frame until it reaches this size.
 const FRAME_BYTES_MAX: usize = 256 * 1024;
@@ -38,18 +40,15 @@ const SHARED_EVENTS_BYTES_MIN: usize = 8 * 1024;
 /// costlier.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The cancel reason for a watch over the client's limit, formatted like a grpc-go status error.
+/// The memory of a watch besides its keys.
+const WATCH_BYTES: u64 = 768;
+
+/// The cancel reason for a watch that gets no memory, formatted like a grpc-go status error.
 const TOO_MANY_WATCHES: &str =
     "rpc error: code = ResourceExhausted desc = etcdserver: too many requests";
 
 /// Handles a bidirectional `Watch.Watch` stream.
 pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> ResponseBody {
-    let limits = call.services.limits_for(&call.headers, &call.extensions, call.remote);
-    let reservations = limits.map(|(limits, client)| Reservations {
-        watches: limits.reservation(client, Resource::Watches),
-        compacted_watch_ids: HashSet::new(),
-    });
-
     let is_batched = call.headers.contains_key(WATCH_BATCH_EVENTS_KEY);
     let hub = call.keyspace().hub();
     let hub_stream = if is_batched { hub.open_batched_stream() } else { hub.open_stream() };
@@ -68,7 +67,7 @@ pub fn serve(call: StreamCall, requests: Requests, metrics: CallMetrics) -> Resp
         requests: Some(requests),
         state: StreamState::Open,
         metrics,
-        reservations,
+        watch_memory: WatchMemory::default(),
         batch_delay: is_batched.then(|| Box::pin(sleep(Duration::ZERO))),
     };
     ResponseBody::streaming(body)
@@ -87,36 +86,38 @@ struct WatchBody {
     interrupted: BoxFuture<'static, EtcdError>,
     state: StreamState,
     metrics: CallMetrics,
-    /// `None` if the client has no limits.
-    reservations: Option<Reservations>,
+    watch_memory: WatchMemory,
     /// Responses stay queued until this fires. `None` if the client did not ask for batching.
     batch_delay: Option<Pin<Box<Sleep>>>,
 }
 
-/// What a watch stream has reserved against its client's limit on watches.
-struct Reservations {
-    watches: Reservation,
-    /// The ids of watches cancelled by compaction. If the client also cancels such a watch, a second `canceled`
-    /// response is sent, which must not release the watch's reservation again.
-    compacted_watch_ids: HashSet<i64>,
+/// The stream memory that each watch has reserved.
+#[derive(Default)]
+struct WatchMemory {
+    /// For each create request that has no response yet, in order.
+    pending: VecDeque<u64>,
+    by_watch_id: HashMap<i64, u64>,
 }
 
-impl Reservations {
-    /// Releases the reservation of a cancelled or rejected watch. Nothing was reserved for a watch that exceeded the
-    /// limit or had a negative start revision.
-    fn release_if_canceled(&mut self, output: &WatchOutput) {
-        let never_reserved = output.created
-            && (output.cancel_reason == TOO_MANY_WATCHES
-                || output.cancel_reason == EtcdError::Compacted.text());
-        if !output.canceled || never_reserved {
-            return;
-        }
-        let already_released = !output.created && self.compacted_watch_ids.remove(&output.watch_id);
-        if output.compact_revision != 0 {
-            self.compacted_watch_ids.insert(output.watch_id);
-        }
-        if !already_released {
-            self.watches.shrink(1);
+impl WatchMemory {
+    /// Returns false if the watch must be rejected. Either way, a response must follow.
+    fn reserve(&mut self, request_bytes: usize, memory: &mut Permit) -> bool {
+        // The keys are slices of the request, and keep all of it alive.
+        let bytes = WATCH_BYTES + request_bytes as u64;
+        let is_reserved = memory.try_resize(memory.amount() + bytes);
+        self.pending.push_back(if is_reserved { bytes } else { 0 });
+        is_reserved
+    }
+
+    /// Follows a watch's responses, and returns the bytes that this one releases. A compacted watch
+    /// can be cancelled twice.
+    fn observe(&mut self, output: &WatchOutput) -> u64 {
+        let created_bytes = if output.created { self.pending.pop_front() } else { None };
+        match (created_bytes, output.canceled) {
+            (Some(bytes), true) => bytes,
+            (Some(bytes), false) => self.by_watch_id.insert(output.watch_id, bytes).unwrap_or(0),
+            (None, true) => self.by_watch_id.remove(&output.watch_id).unwrap_or(0),
+            (None, false) => 0,
         }
     }
 }
@@ -134,7 +135,7 @@ impl WatchBody {
     fn handle_request(&mut self, message: &Bytes) -> Result<(), Status> {
         self.metrics.received(1, message.len());
         match call::decode::<WatchRequest>(message)?.request_union {
-            Some(RequestUnion::CreateRequest(create)) => self.create(create),
+            Some(RequestUnion::CreateRequest(create)) => self.create(create, message.len()),
             Some(RequestUnion::CancelRequest(cancel)) => self.hub_stream.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.hub_stream.request_progress(),
             // etcd ignores unknown requests.
@@ -143,14 +144,11 @@ impl WatchBody {
         Ok(())
     }
 
-    fn create(&mut self, create: WatchCreateRequest) {
+    fn create(&mut self, create: WatchCreateRequest, request_bytes: usize) {
         let audit = self.call.audit(&create);
-        // Reserve nothing for a request with a negative start revision, because it is always rejected.
-        if let Some(reservations) = &mut self.reservations
-            && create.start_revision >= 0
-            && reservations.watches.grow(1).is_err()
-        {
-            audit.end::<()>(Err(&EtcdError::RequestTooManyRequests.into()));
+        if !self.watch_memory.reserve(request_bytes, &mut self.call.memory.lock()) {
+            let error = self.call.services.throttle().reject(Resource::StreamMemory);
+            audit.end::<()>(Err(&error.into()));
             return self.hub_stream.reject(&create, TOO_MANY_WATCHES);
         }
         // As in etcd, a negative start revision is rejected before the client is authenticated.
@@ -281,8 +279,10 @@ impl HttpBody for WatchBody {
         while matches!(this.state, StreamState::Open) && !is_full {
             match this.hub_stream.poll_next(context) {
                 Poll::Ready(Some(output)) => {
-                    if let Some(reservations) = &mut this.reservations {
-                        reservations.release_if_canceled(&output);
+                    if let released @ 1.. = this.watch_memory.observe(&output) {
+                        let mut memory = this.call.memory.lock();
+                        let bytes = memory.amount() - released;
+                        memory.resize(bytes);
                     }
                     events += output.event_count();
                     this.encode(output, &mut buffer);

@@ -1,7 +1,7 @@
 //! Request and response bodies.
 
 use std::pin::Pin;
-use std::sync::Arc;
+
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -132,13 +132,10 @@ impl ResponseBody {
         Self::streaming(StreamBody::new(futures::stream::iter(frames.map(Ok))))
     }
 
-    /// Keeps `guard` until the last byte has been sent, or until the client is gone.
+    /// Keeps `guard` until the connection has taken the last frame, or until the client is gone.
     #[must_use]
-    pub fn with_guard<T: Send + Sync + 'static>(self, guard: T) -> Self {
-        let guard = Arc::new(guard);
-        Self::streaming(self.map_frame(move |frame| {
-            frame.map_data(|inner| Bytes::from_owner(WithGuard { inner, _guard: guard.clone() }))
-        }))
+    pub fn with_guard<T: Send + Unpin + 'static>(self, guard: T) -> Self {
+        Self::streaming(WithGuard { body: self, _guard: guard })
     }
 }
 
@@ -178,37 +175,28 @@ fn success_trailers() -> Frame<Bytes> {
     Frame::trailers(trailers)
 }
 
-/// Ties the lifetime of a guard to a buffer.
+/// Ties the lifetime of a guard to a body.
 struct WithGuard<T> {
-    inner: Bytes,
+    body: ResponseBody,
     _guard: T,
 }
 
-impl<T> AsRef<[u8]> for WithGuard<T> {
-    fn as_ref(&self) -> &[u8] {
-        &self.inner
+impl<T: Unpin> HttpBody for WithGuard<T> {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        Pin::new(&mut self.get_mut().body).poll_frame(context)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
 
-    #[tokio::test]
-    async fn a_body_holds_its_guard_until_the_last_byte_is_dropped() {
-        let guard = Arc::new(());
-        for body in [
-            ResponseBody::plain("0123456789"),
-            ResponseBody::streaming(ResponseBody::plain("0123456789")),
-        ] {
-            let mut body = body.with_guard(Arc::clone(&guard));
-            let frame = body.frame().await.expect("a frame").expect("no error");
-            let mut bytes = frame.into_data().expect("data");
-            let rest = bytes.split_off(5);
-            drop((bytes, body));
-            assert_eq!(Arc::strong_count(&guard), 2);
-            drop(rest);
-            assert_eq!(Arc::strong_count(&guard), 1);
-        }
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }

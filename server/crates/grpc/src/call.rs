@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 use bytes::{Buf, BufMut, Bytes};
 use futures::{Stream, StreamExt, stream};
 use http::{HeaderValue, Response, header};
+use http_body::Frame;
+use http_body_util::BodyExt;
 use metastore_proto::codec::{BUFFER_SETTINGS, SmallBufferCodec};
 use metastore_proto::rpc;
 use prost::Message;
@@ -20,7 +22,8 @@ use tonic::codec::{
     Streaming,
 };
 
-use crate::body::{RequestBody, ResponseBody};
+use crate::body::{BoxError, RequestBody, ResponseBody};
+use crate::frame::PREFIX_BYTES;
 
 /// The content type of gRPC responses.
 pub const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
@@ -91,7 +94,7 @@ impl Requests {
     /// Reads uncompressed messages of at most `bytes_max` bytes each.
     pub fn new<B>(body: B, bytes_max: usize) -> Self
     where
-        B: http_body::Body<Error: Into<crate::body::BoxError>> + Send + 'static,
+        B: http_body::Body<Error: Into<BoxError>> + Send + 'static,
     {
         Self { messages: Streaming::new_request(Encoded, body, None, Some(bytes_max)), bytes_max }
     }
@@ -118,6 +121,65 @@ impl Stream for Requests {
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let bytes_max = self.bytes_max;
         self.messages.poll_next_unpin(context).map_err(|status| as_in_grpc_go(status, bytes_max))
+    }
+}
+
+/// A request body whose first message has announced its size.
+pub struct Announced {
+    /// The size of the message, or 0 if the body ends or fails before that is known.
+    pub message_bytes: usize,
+    peeked: Option<Result<Frame<Bytes>, BoxError>>,
+    body: Option<RequestBody>,
+}
+
+impl Announced {
+    /// Reads just enough of `body`, so that memory can be reserved for the rest.
+    pub async fn peek(mut body: RequestBody) -> Self {
+        let mut start = Bytes::new();
+        while start.len() < PREFIX_BYTES {
+            match body.frame().await.map(|frame| frame.map(Frame::into_data)) {
+                Some(Ok(Ok(data))) if start.is_empty() => start = data,
+                Some(Ok(Ok(data))) => start = [start, data].concat().into(),
+                Some(Err(error)) => {
+                    return Self { message_bytes: 0, peeked: Some(Err(error)), body: None };
+                }
+                // The body has ended, with or without trailers.
+                Some(Ok(Err(_))) | None => {
+                    return Self {
+                        message_bytes: 0,
+                        peeked: Some(Ok(Frame::data(start))),
+                        body: None,
+                    };
+                }
+            }
+        }
+
+        let message_bytes = (&start[1..]).get_u32() as usize;
+        Self { message_bytes, peeked: Some(Ok(Frame::data(start))), body: Some(body) }
+    }
+
+    /// Reads and drops the rest. Resetting many streams instead would close the connection.
+    pub async fn discard(self) {
+        drop(self.peeked);
+        if let Some(body) = self.body {
+            body.drain().await;
+        }
+    }
+}
+
+impl http_body::Body for Announced {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let this = self.get_mut();
+        match (this.peeked.take(), &mut this.body) {
+            (None, Some(body)) => Pin::new(body).poll_frame(context),
+            (peeked, _) => Poll::Ready(peeked),
+        }
     }
 }
 

@@ -37,6 +37,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 /// Maximum decoded header size of an HTTP/2 request. Tokens are usually the largest headers. A limit is essential,
 /// because HPACK-encoded headers can grow thousands of times larger when they are decoded.
 const HEADER_LIST_BYTES_MAX: u32 = 64 * 1024;
+/// How many requests may be cancelled before they have been looked at. Beyond that, the connection is
+/// closed. An overloaded client cancels many, and must not lose its watches and leases for it.
+const CANCELLED_STREAMS_MAX: usize = 8192;
 /// etcd's default ping interval. If `--grpc-keepalive-interval` is at least this long, the server sends no pings: they
 /// cost a lock per request, and TCP keepalive detects dead connections much sooner.
 const SERVER_PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(2 * 60 * 60);
@@ -150,6 +153,7 @@ impl HttpOptions {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .max_header_list_size(HEADER_LIST_BYTES_MAX)
+            .max_pending_accept_reset_streams(CANCELLED_STREAMS_MAX)
             .max_concurrent_streams(options.max_concurrent_streams);
         if let (Some(interval), Some(timeout)) = (options.ping_interval, options.ping_timeout)
             && interval < SERVER_PING_INTERVAL_DEFAULT

@@ -54,6 +54,13 @@ impl<S: LocalService> InProcessClient<S> {
         Self::new(services, credentials, extensions.clone())
     }
 
+    /// Adds an extension to all calls.
+    #[must_use]
+    pub fn with_extension(mut self, extension: impl Clone + Send + Sync + 'static) -> Self {
+        self.extensions.insert(extension);
+        self
+    }
+
     /// Makes a unary call.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{HeaderName, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderMap, HeaderName, Method, Request, Response, StatusCode, Version, header};
 use tonic::Status;
 
 use crate::body::ResponseBody;
@@ -11,7 +11,7 @@ use crate::call::failure;
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum digits in a timeout, per the gRPC protocol.
 const TIMEOUT_DIGITS_MAX: usize = 8;
-/// A shorter timeout is treated as already expired. Enforcing longer ones is left to the client.
+/// A shorter timeout is treated as already expired. Longer ones only end reads and waits.
 const TIMEOUT_MIN: Duration = Duration::from_micros(10);
 
 /// The error response for a gRPC request with invalid headers, or `None` if it may proceed.
@@ -35,6 +35,11 @@ pub fn rejection<B>(request: &Request<B>) -> Option<Response<ResponseBody>> {
         return Some(abort_response(StatusCode::OK, status));
     }
     None
+}
+
+/// How long the client waits for the response, if it has said so.
+pub fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    parse_timeout(headers.get(TIMEOUT)?.as_bytes()).ok()
 }
 
 /// Whether a request is gRPC. As in etcd, that requires HTTP/2 and the gRPC content type.

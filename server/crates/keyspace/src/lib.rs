@@ -15,7 +15,7 @@ pub mod authority;
 pub mod auto_compaction;
 pub mod compaction;
 pub mod lease;
-pub mod limits;
+
 pub mod mirror;
 mod proposals;
 pub mod quota;
@@ -48,7 +48,7 @@ use self::authority::Source;
 use self::auto_compaction::AutoCompaction;
 use self::compaction::Compaction;
 use self::lease::LeaseManager;
-use self::limits::{ClientLimits, ListBudget};
+
 use self::mirror::MirrorTracker;
 pub use self::proposals::Proposal;
 use self::read_latency::ReadLatency;
@@ -98,10 +98,6 @@ pub struct KeyspaceOptions {
     pub warning_apply_duration: Duration,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
-    /// Per-client limits on watches, streams and bytes. 0 means unlimited.
-    pub per_client_limits: [u64; 3],
-    /// The memory budget shared by all large range reads, in bytes. 0 means unlimited.
-    pub list_budget_bytes: u64,
 }
 
 /// The id of the keyspace that every member hosts, and so far the only one.
@@ -121,8 +117,7 @@ pub struct Keyspace {
     state: Arc<State>,
     replication: Arc<Replication>,
     options: KeyspaceOptions,
-    client_limits: Option<Arc<ClientLimits>>,
-    list_budget: Option<ListBudget>,
+
     read_latency: ReadLatency,
     source: OnceLock<Arc<dyn Source>>,
 }
@@ -139,8 +134,7 @@ impl Keyspace {
             cluster_id,
             state,
             replication,
-            client_limits: ClientLimits::new(options.per_client_limits),
-            list_budget: ListBudget::new(options.list_budget_bytes),
+
             read_latency: ReadLatency::default(),
             source: OnceLock::new(),
             options,
@@ -195,16 +189,6 @@ impl Keyspace {
     /// The options.
     pub fn options(&self) -> &KeyspaceOptions {
         &self.options
-    }
-
-    /// The per-client limits, if any are configured.
-    pub fn client_limits(&self) -> Option<&Arc<ClientLimits>> {
-        self.client_limits.as_ref()
-    }
-
-    /// The memory budget for large range reads, if one is configured.
-    pub fn list_budget(&self) -> Option<&ListBudget> {
-        self.list_budget.as_ref()
     }
 
     /// The recent latency of point reads.

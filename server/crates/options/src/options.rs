@@ -485,15 +485,7 @@ options! {
     audit_level: Option<AuditLevel> [|level: String| AuditLevel::parse(&level)] = O::new(G::MetaStore, "audit-level", K::Choice(&["none", "admin", "writes", "reads"]), "admin", "Which calls get a line in the log: administrative calls, failed logins and denials; also writes; or also reads. Independent of --log-level.");
     enable_early_watch_progress: bool = O::new(G::MetaStore, "enable-early-watch-progress", K::Boolean, "true", "Send a watch its progress notification right after its client reads a prefix of the watched keys, or after the client's transaction on a watched key fails. This applies only to watches with progress notifications, on streams that have requested progress before. It makes consistent reads and conflicting updates of a kube-apiserver up to 100 ms faster.");
     client_threads: usize [client_threads] = O::new(G::MetaStore, "client-threads", K::Unsigned, "0", "Threads that serve clients.").unit("threads").when_empty("0 = one per two CPUs");
-    client_max_watches: u64 = O::new(G::MetaStore, "client-max-watches", K::Unsigned, "0", "Maximum watches per client. A client is identified by its user name, or by its address if it is not authenticated.")
-        .unit("watches").when_empty("0 = no limit");
-    client_max_streams: u64 = O::new(G::MetaStore, "client-max-streams", K::Unsigned, "0", "Maximum open streams per client: watches, keep-alives, snapshots, election observers.")
-        .unit("streams").when_empty("0 = no limit");
-    client_max_inflight_bytes: u64 = O::new(G::MetaStore, "client-max-inflight-bytes", K::Unsigned, "0", "Maximum bytes of in-flight requests and unread responses per client; a single request is always admitted.")
-        .unit("bytes").when_empty("0 = no limit");
-    max_list_bytes: u64 = O::new(G::MetaStore, "max-list-bytes", K::Unsigned, "0", "Total memory for large range responses (lists); should be several times --client-max-inflight-bytes. Additional lists wait for free memory until their request times out.")
-        .unit("bytes").when_empty("0 = no limit");
-    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. Caches and watch buffers use up to about half of it. The budget does not limit large requests or the `memory` engine's data.")
+    memory_budget_bytes: u64 = O::new(G::MetaStore, "memory-budget-bytes", K::Unsigned, "0", "Memory budget of the member. It sizes the caches, and the memory beyond which requests are throttled. It does not limit the `memory` engine's data.")
         .unit("bytes").when_empty("0 = the limit of the cgroup, or 512 MiB without one");
     scrub_interval: Option<Duration> = O::new(G::MetaStore, "scrub-interval", K::Duration, "24h0m0s", "Interval between scrubs, which read the store, the snapshot and the log to find corruption.")
         .when_empty("0 = only with `metastorectl scrub`");

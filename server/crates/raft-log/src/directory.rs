@@ -13,10 +13,11 @@ use crate::segment::{
 };
 use crate::types::LogIdentity;
 
-const ZERO_CHUNK_BYTES: usize = 1024 * 1024;
+/// Larger writes make the kernel use larger folios, and each later sync writes a whole folio.
+const ZERO_CHUNK_BYTES: usize = 16 * 1024;
 
 /// Background zeroing syncs after this many chunks, so that a log sync never queues behind more than a few MiB.
-const ZERO_CHUNKS_PER_SYNC: usize = 4;
+const ZERO_CHUNKS_PER_SYNC: usize = (4 << 20) / ZERO_CHUNK_BYTES;
 
 #[derive(Clone)]
 pub(crate) struct LogDirectory {

@@ -19,6 +19,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_revision_model::{KeyRange, LatestRow, Revision, RevisionRecord};
+use metastore_store::ReadBudget;
 use metastore_store::engine::{
     Direction, Engine, EngineError, EngineSize, LatestVisitor, RevisionVisitor, Row, RowParts,
     RowVisitor, Table, ViewVisitor, WriteBatch,
@@ -475,6 +476,30 @@ fn a_large_delete_is_spilled_and_stays_atomic_for_reads_exports_and_checkpoints(
 }
 
 #[test]
+fn a_long_read_stops_promptly_and_estimates_its_size() {
+    on_both_engines(|engine, mut store| {
+        store.put_all("small", 0..20_000, &[0; 100]);
+        store.put_all("large", 0..200, &[0; 64 << 10]);
+
+        for prefix in ["small", "large"] {
+            let whole = ReadBudget::long(&|_| true);
+            assert!(store.reader.try_range(&list(prefix), &whole).unwrap().is_some());
+
+            let limited = ReadBudget::long(&|bytes| bytes < 100_000);
+            let (response, cost) =
+                engine.measure(|| store.reader.try_range(&list(prefix), &limited));
+            assert!(response.unwrap().is_none());
+            assert!(cost.rows < 2100 && cost.record_bytes < 2 << 20, "{cost:?}");
+            let percent = 100 * limited.expected_bytes() / whole.retained_bytes();
+            assert!((80..120).contains(&percent), "{prefix}: {percent} %");
+        }
+
+        let (hash, cost) = engine.measure(|| store.reader.hash_kv_until(0, &|| true));
+        assert!(hash.is_err() && cost.rows < 10, "{cost:?}");
+    });
+}
+
+#[test]
 fn try_range_aborts_when_over_budget() {
     on_both_engines(|engine, mut store| {
         store.put_all("key", 0..6000, b"");
@@ -482,7 +507,9 @@ fn try_range_aborts_when_over_budget() {
         let revision = store.reader.revision();
         store.put_all("key", 0..2000, b"");
         store.put_all("large", 0..100, b"");
-        let read = |request| engine.measure(|| store.reader.try_range(&request).unwrap());
+        let read = |request| {
+            engine.measure(|| store.reader.try_range(&request, &ReadBudget::short()).unwrap())
+        };
         assert!(read(RangeRequest { limit: 1000, ..list("key") }).0.is_some());
         for request in [
             RangeRequest { limit: 1000, revision, ..list("key") },
@@ -496,7 +523,7 @@ fn try_range_aborts_when_over_budget() {
             RangeRequest { key: put("large", 0, b"").key, revision, ..RangeRequest::default() };
         let get = RequestOp { request: Some(request_op::Request::RequestRange(get)) };
         let txn = TxnRequest { success: vec![get; 50], ..TxnRequest::default() };
-        assert!(store.reader.try_read_only_txn(&txn).unwrap().is_none());
+        assert!(store.reader.try_read_only_txn(&txn, &ReadBudget::short()).unwrap().is_none());
     });
 }
 
@@ -546,7 +573,11 @@ fn tombstones_that_slow_scans_are_compacted_without_client_writes() {
         [&|| assert_eq!(reader.range(&first_page).unwrap().count, 0), &|| {
             assert!(reader.lease_keys(LeaseId(1)).unwrap().is_empty())
         }];
-    assert_eq!(reader.try_range(&first_page).unwrap(), None, "tombstones count against the budget");
+    assert_eq!(
+        reader.try_range(&first_page, &ReadBudget::short()).unwrap(),
+        None,
+        "tombstones count against the budget"
+    );
     for scan in scans {
         let skipped = || counter_delta(PerfMetric::InternalDeleteSkippedCount, scan);
         assert_eq!(skipped(), KEYS as u64);

@@ -28,10 +28,33 @@ pub(crate) enum HashPurpose {
     Compaction,
 }
 
+/// The records to hash.
+#[derive(Clone, Copy)]
+pub(crate) struct History<'a> {
+    pub engine: &'a dyn Engine,
+    pub is_cancelled: &'a dyn Fn() -> bool,
+}
+
+impl History<'_> {
+    fn for_each(
+        self,
+        from: Revision,
+        to: Revision,
+        mut visit: impl FnMut(Revision, bool, RevisionRecord) -> Result<(), EngineError>,
+    ) -> Result<(), EngineError> {
+        try_for_each_revision(self.engine, from, to, |at, tombstone, record| {
+            if (self.is_cancelled)() {
+                return Err(EngineError::Storage("hashing was cancelled".to_owned()));
+            }
+            visit(at, tombstone, record)
+        })
+    }
+}
+
 /// Computes HashKV at `revision`. `finished_revision` is the revision of the last physically finished compaction. The
 /// caller must check afterwards that the compact revision has not changed.
 pub(crate) fn hash_at(
-    engine: &dyn Engine,
+    history: History<'_>,
     revision: i64,
     compact_revision: i64,
     finished_revision: i64,
@@ -42,13 +65,13 @@ pub(crate) fn hash_at(
         // There is nothing to hash. Do not scan: an encoded negative revision would sort last.
         return Ok(initial_hash);
     }
-    let superseded = find_superseded(engine, revision, compact_revision, finished_revision)?;
+    let superseded = find_superseded(history, revision, compact_revision, finished_revision)?;
     let mut filtered_hash = initial_hash;
     let mut unfiltered_hash = initial_hash;
     let mut any_live = superseded.live_after_compaction > 0
         || (purpose == HashPurpose::Compaction && superseded.ends_with_tombstone);
     let to = Revision::new(compact_revision.max(0), i64::MAX);
-    try_for_each_revision(engine, Revision::NONE, to, |at, tombstone, record| {
+    history.for_each(Revision::NONE, to, |at, tombstone, record| {
         if tombstone || superseded.at_compaction.contains(&at) {
             return Ok(());
         }
@@ -64,7 +87,7 @@ pub(crate) fn hash_at(
     let mut hash = if any_live { filtered_hash } else { unfiltered_hash };
     let from = Revision::new(compact_revision.max(0) + 1, 0);
     let to = Revision::new(revision, i64::MAX);
-    try_for_each_revision(engine, from, to, |at, tombstone, record| {
+    history.for_each(from, to, |at, tombstone, record| {
         append(&mut hash, at, tombstone, &record);
         Ok(())
     })?;
@@ -73,16 +96,16 @@ pub(crate) fn hash_at(
 
 /// Hashes everything that clients can change. Stable across restarts, and equal on members whose physical
 /// compaction has reached the same point.
-pub(crate) fn hash_all(engine: &dyn Engine, revision: i64) -> Result<u32, EngineError> {
+pub(crate) fn hash_all(history: History<'_>, revision: i64) -> Result<u32, EngineError> {
     let mut hash = crc32c::crc32c(BUCKET_NAME);
     let to = Revision::new(revision, i64::MAX);
-    try_for_each_revision(engine, Revision::NONE, to, |at, tombstone, record| {
+    history.for_each(Revision::NONE, to, |at, tombstone, record| {
         append(&mut hash, at, tombstone, &record);
         Ok(())
     })?;
     for table in [Table::Lease, Table::Auth, Table::Members, Table::Alarms] {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
-        engine.scan_rows(table, b"", &mut |key, value| {
+        history.engine.scan_rows(table, b"", &mut |key, value| {
             hash = crc32c::crc32c_append(hash, key);
             hash = crc32c::crc32c_append(hash, value);
             ControlFlow::Continue(())
@@ -105,7 +128,7 @@ struct SupersededRecords {
 }
 
 fn find_superseded(
-    engine: &dyn Engine,
+    history: History<'_>,
     revision: i64,
     compact_revision: i64,
     finished_revision: i64,
@@ -117,7 +140,7 @@ fn find_superseded(
     }
     let from = Revision::new(finished_revision.max(0), 0);
     let to = Revision::new(revision, i64::MAX);
-    try_for_each_revision(engine, from, to, |at, tombstone, record| {
+    history.for_each(from, to, |at, tombstone, record| {
         let previous = record.previous;
         if at.main <= compact_revision {
             records.at_compaction.insert(previous);

@@ -22,6 +22,7 @@
 
 mod applier;
 mod browse;
+mod budget;
 mod compaction;
 mod counters;
 mod encoding;
@@ -55,6 +56,7 @@ mod view;
 
 pub use applier::Applier;
 pub use browse::{KeyPage, KeySize, PrefixStats};
+pub use budget::ReadBudget;
 pub use counters::{StoreCounterValues, StoreCounters};
 pub use engine::{Engine, EngineError, SharedEngine, Table};
 pub use import::Importer;

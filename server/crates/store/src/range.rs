@@ -62,6 +62,13 @@ pub(crate) fn has_revision_filters(request: &RangeRequest) -> bool {
         || request.max_create_revision != 0
 }
 
+/// Whether executing the request visits every key in its range.
+pub(crate) fn visits_all_keys(request: &RangeRequest) -> bool {
+    let is_sorted = request.sort_target != SortTarget::Key as i32
+        && request.sort_order != SortOrder::None as i32;
+    !request.count_only && (request.limit <= 0 || is_sorted || has_revision_filters(request))
+}
+
 /// Executes the request at `revision`, which the caller has checked against the current and compact revisions.
 pub(crate) fn execute(
     view: &impl View,
@@ -129,6 +136,10 @@ struct Query<'a, V> {
 }
 
 impl<V: View> Query<'_, V> {
+    fn retain(&self, live: &LiveKey) {
+        self.view.retain(1, live.key_value.0.len());
+    }
+
     /// Collects keys in key order. With `stop_at_limit`, the scan ends at the first key past the limit and leaves the
     /// count unknown (-1). Otherwise it visits and counts every key.
     fn collect(&self, direction: Direction, stop_at_limit: bool) -> Result<RangeResult, ScanError> {
@@ -141,6 +152,7 @@ impl<V: View> Query<'_, V> {
                 return ControlFlow::Continue(());
             }
             if limit == 0 || result.key_values.len() < limit {
+                self.retain(&live);
                 result.push(live);
                 return ControlFlow::Continue(());
             }
@@ -161,6 +173,7 @@ impl<V: View> Query<'_, V> {
         let mut entries = Vec::new();
         let scan_max = limit.saturating_add(1);
         scan_live(view, range, Direction::Forward, revision, needed, scan_max, &mut |live| {
+            self.retain(&live);
             entries.push(SortEntry::new(live, entries.len(), Direction::Forward, request));
             break_if(entries.len() == scan_max)
         })?;
@@ -180,6 +193,9 @@ impl<V: View> Query<'_, V> {
         scan_live(view, range, Direction::Forward, revision, needed, 0, &mut |live| {
             count += 1;
             if passes_filters(&live, request) {
+                if limit == 0 || top_k.len() < limit {
+                    self.retain(&live);
+                }
                 top_k.push(SortEntry::new(live, match_count, sort_direction, request));
                 match_count += 1;
                 if limit > 0 && top_k.len() > limit {

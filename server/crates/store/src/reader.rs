@@ -17,6 +17,7 @@ use metastore_proto::{EncodedKeyValue, LeaseId};
 use metastore_revision_model::{KeyRange, Revision, RevisionRecord};
 
 use crate::applier::{branch, header};
+use crate::budget::{ReadBudget, SHORT_ROWS};
 use crate::compaction;
 use crate::counters::StoreCounterValues;
 use crate::encoding::{self, KeyValueRef};
@@ -85,6 +86,7 @@ pub struct RangeChunk {
 }
 
 /// A range that is read in chunks, all at the same revision.
+#[derive(Clone)]
 pub struct RangeCursor {
     reader: Reader,
     /// The part of the range that is still unread, pinned to the stream's revision.
@@ -185,13 +187,16 @@ impl Reader {
         })
     }
 
-    /// Like [`Reader::range`], for a thread that must not block. Returns `None` if the read needs more than about a
-    /// millisecond; in that case, call [`Reader::range`] on another thread.
+    /// Like [`Reader::range`], but returns `None` if the read exceeds the budget.
     ///
     /// # Errors
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
-    pub fn try_range(&self, request: &RangeRequest) -> Result<Option<RangeResponse>, ReadError> {
-        let view = BudgetedView::new(&self.shared);
+    pub fn try_range(
+        &self,
+        request: &RangeRequest,
+        budget: &ReadBudget<'_>,
+    ) -> Result<Option<RangeResponse>, ReadError> {
+        let view = BudgetedView { shared: &self.shared, budget };
         let result = self.read_at(request.revision, |current, revision| {
             none_if_over_budget(self.range_at(&view, request, current, revision))
         });
@@ -199,6 +204,35 @@ impl Reader {
             self.shared.counters.count_ranges(1);
         }
         result
+    }
+
+    /// Executes ranges only to learn what they cost, so the metrics do not count them. Returns how
+    /// many keys they cover, or `None` if they exceed the budget. Skips ranges at unreadable revisions.
+    ///
+    /// # Errors
+    /// [`ReadError::Engine`] if a read fails.
+    pub fn try_preview(
+        &self,
+        requests: &[RangeRequest],
+        budget: &ReadBudget<'_>,
+    ) -> Result<Option<u64>, ReadError> {
+        let view = BudgetedView { shared: &self.shared, budget };
+        let mut keys = 0;
+        for request in requests {
+            let response = self.read_at(request.revision, |current, revision| {
+                none_if_over_budget(self.range_at(&view, request, current, revision))
+            });
+            let response = match response {
+                Ok(Some(response)) => response,
+                Ok(None) => return Ok(None),
+                Err(ReadError::Etcd(_)) => continue,
+                Err(error) => return Err(error),
+            };
+
+            let is_page = !request.count_only && !range::visits_all_keys(request);
+            keys += if is_page { response.kvs.len() as u64 } else { response.count.unsigned_abs() };
+        }
+        Ok(Some(keys))
     }
 
     /// Starts a RangeStream that has passed [`validate::range_stream`], and pins its revision.
@@ -228,7 +262,7 @@ impl Reader {
         self.read_at(0, |current, _| self.txn_at(&*self.shared, request, current))
     }
 
-    /// Like [`Reader::read_only_txn`], with the budget of [`Reader::try_range`].
+    /// Like [`Reader::read_only_txn`], but returns `None` if the read exceeds the budget.
     ///
     /// # Errors
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] for an unreadable revision, or [`ReadError::Engine`].
@@ -238,8 +272,9 @@ impl Reader {
     pub fn try_read_only_txn(
         &self,
         request: &TxnRequest,
+        budget: &ReadBudget<'_>,
     ) -> Result<Option<TxnResponse>, ReadError> {
-        let view = BudgetedView::new(&self.shared);
+        let view = BudgetedView { shared: &self.shared, budget };
         self.read_at(0, |current, _| none_if_over_budget(self.txn_at(&view, request, current)))
     }
 
@@ -361,6 +396,18 @@ impl Reader {
     /// # Errors
     /// [`EtcdError::FutureRev`] or [`EtcdError::Compacted`] if the revision is not readable, or [`ReadError::Engine`].
     pub fn hash_kv(&self, revision: i64) -> Result<HashKv, ReadError> {
+        self.hash_kv_until(revision, &|| false)
+    }
+
+    /// Like [`Reader::hash_kv`], but stops once `is_cancelled` returns true.
+    ///
+    /// # Errors
+    /// As for [`Reader::hash_kv`]. Ignore the error that follows a cancellation.
+    pub fn hash_kv_until(
+        &self,
+        revision: i64,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<HashKv, ReadError> {
         for _ in 0..ATTEMPTS_MAX {
             let finished_revision = self.finished_compact_revision();
             let compact_revision = self.compact_revision();
@@ -368,10 +415,15 @@ impl Reader {
             resolve_revision(revision, current, compact_revision)?;
             // As in etcd, only 0 means the current revision. A negative one hashes nothing.
             let hash_revision = if revision == 0 { current } else { revision };
-            let engine = &*self.shared.engine;
+            let history = hash::History { engine: &*self.shared.engine, is_cancelled };
             let purpose = hash::HashPurpose::HashKv;
-            let hash =
-                hash::hash_at(engine, hash_revision, compact_revision, finished_revision, purpose)?;
+            let hash = hash::hash_at(
+                history,
+                hash_revision,
+                compact_revision,
+                finished_revision,
+                purpose,
+            )?;
             if self.compact_revision() == compact_revision {
                 return Ok(HashKv { hash, revision: current, compact_revision, hash_revision });
             }
@@ -387,7 +439,8 @@ impl Reader {
     pub fn compaction_hash(&self, previous: i64, revision: i64) -> Result<u32, EngineError> {
         let finished_revision = self.finished_compact_revision();
         let purpose = hash::HashPurpose::Compaction;
-        hash::hash_at(&*self.shared.engine, revision, previous, finished_revision, purpose)
+        let history = hash::History { engine: &*self.shared.engine, is_cancelled: &|| false };
+        hash::hash_at(history, revision, previous, finished_revision, purpose)
     }
 
     /// Hashes everything that clients can change. Stable across restarts.
@@ -395,7 +448,16 @@ impl Reader {
     /// # Errors
     /// [`EngineError`] if the read fails. See its variants for how to recover.
     pub fn hash(&self) -> Result<u32, EngineError> {
-        hash::hash_all(&*self.shared.engine, self.revision())
+        self.hash_until(&|| false)
+    }
+
+    /// Like [`Reader::hash`], but stops once `is_cancelled` returns true.
+    ///
+    /// # Errors
+    /// As for [`Reader::hash`]. Ignore the error that follows a cancellation.
+    pub fn hash_until(&self, is_cancelled: &dyn Fn() -> bool) -> Result<u32, EngineError> {
+        let history = hash::History { engine: &*self.shared.engine, is_cancelled };
+        hash::hash_all(history, self.revision())
     }
 
     /// Looks up a lease.
@@ -558,9 +620,29 @@ impl Reader {
         current: i64,
         revision: i64,
     ) -> Result<RangeResponse, AttemptError> {
+        // Do not start what cannot finish.
+        let is_short = view.budget().is_some_and(ReadBudget::is_short);
+        if is_short && range::visits_all_keys(request) && self.estimate_keys(request) > SHORT_ROWS {
+            return Err(ScanError::OverBudget.into());
+        }
+
         let mut counter = |range: &KeyRange| self.count_at(view, range, revision);
-        let result = range::execute(view, request, revision, &mut counter)?;
+        let result = range::execute(view, request, revision, &mut counter).inspect_err(|_| {
+            if let Some(budget) = view.budget().filter(|_| !is_short) {
+                let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
+                budget.expect_pairs(self.estimate_keys(request).min(limit.unwrap_or(usize::MAX)));
+            }
+        })?;
         Ok(result.into_response(header(current)))
+    }
+
+    /// A lower bound on the keys that the range has now. Reads no rows.
+    fn estimate_keys(&self, request: &RangeRequest) -> usize {
+        if request.range_end.is_empty() {
+            return 0;
+        }
+        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
+        usize::try_from(self.shared.counts.read().sum(&range).full_block_keys).unwrap_or(0)
     }
 
     /// Executes a range in a read-only transaction, at `current` or the older revision that it requests.
@@ -684,52 +766,59 @@ impl Reader {
 
 impl RangeCursor {
     /// Reads the next chunk of up to `limit_keys` pairs, and at least one if any remain. The caller tunes the limit to
-    /// its message size.
+    /// its message size. Returns `None`, and does not advance, if the read exceeds the budget.
     ///
     /// # Errors
     /// [`EtcdError::Compacted`] if the stream's revision was compacted, or [`ReadError::Engine`]. End the stream.
-    pub fn next_chunk(&mut self, limit_keys: usize) -> Result<RangeChunk, ReadError> {
+    pub fn next_chunk(
+        &mut self,
+        limit_keys: usize,
+        budget: &ReadBudget<'_>,
+    ) -> Result<Option<RangeChunk>, ReadError> {
         let current = self.current;
         if self.request.count_only {
-            let response = self.reader.range(&self.request)?;
-            return Ok(RangeChunk {
+            let response = self.reader.try_range(&self.request, budget)?;
+            return Ok(response.map(|response| RangeChunk {
                 done: true,
                 count: response.count,
                 revision: current,
                 ..RangeChunk::default()
-            });
+            }));
         }
         let limit_left = match self.limit {
             0 => i64::MAX,
             limit => limit - self.streamed_keys,
         };
-        self.reader.shared.counters.count_ranges(1);
         let chunk_limit = i64::try_from(limit_keys.max(1)).unwrap_or(i64::MAX);
         self.request.limit = chunk_limit.min(limit_left);
-        let (result, remaining) = self.reader.read_at(self.request.revision, |_, revision| {
-            self.read_chunk(revision, chunk_limit >= limit_left)
+        let view = BudgetedView { shared: &self.reader.shared, budget };
+        let chunk = self.reader.read_at(self.request.revision, |_, revision| {
+            none_if_over_budget(self.read_chunk(&view, revision, chunk_limit >= limit_left))
         })?;
+        let Some((result, remaining)) = chunk else { return Ok(None) };
+
+        self.reader.shared.counters.count_ranges(1);
         self.streamed_keys += result.key_values.len() as i64;
         let done = !result.more || self.streamed_keys == self.limit;
         if !done {
             self.request.key = next_key(&result)?.unwrap_or_default();
         }
-        Ok(RangeChunk {
+        Ok(Some(RangeChunk {
             done,
             more: done && result.more,
             count: if done { self.streamed_keys + remaining } else { 0 },
             revision: if done { current } else { 0 },
             kvs: result.key_values,
-        })
+        }))
     }
 
     /// Reads the pairs and, if this chunk reaches the limit (`is_last`), counts the keys after them.
     fn read_chunk(
         &self,
+        view: &impl View,
         revision: i64,
         is_last: bool,
     ) -> Result<(range::RangeResult, i64), AttemptError> {
-        let view = &*self.reader.shared;
         // Skip counting the whole range: `next_chunk` computes the total as the streamed plus the remaining keys.
         let result = range::execute(view, &self.request, revision, &mut |_| Ok(0))?;
         let mut remaining = 0;

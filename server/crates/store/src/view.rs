@@ -4,7 +4,6 @@
 //! Versions overwritten or deleted since then are in the history index. Readers take no engine snapshot: they read
 //! `latest` first and the index second, so whatever a concurrent batch removes from `latest` is found in the index.
 
-use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 
@@ -14,6 +13,7 @@ use metastore_revision_model::{
     KeyRange, LatestRow, RangeEnd, RecordError, Revision, RevisionRecord,
 };
 
+use crate::budget::{ReadBudget, SHORT_ROWS};
 use crate::encoding::{self, KeyValueRef};
 use crate::engine::{
     Direction, EngineError, LatestVisitor, Row, RowParts, RowVisitor, Table, break_if,
@@ -25,8 +25,6 @@ use crate::shared::Shared;
 const SCAN_CHUNK_KEYS: usize = 1024;
 const MULTI_GET_RECORDS: usize = 16;
 
-/// The budget of a [`BudgetedView`], in scanned rows: about a millisecond.
-const BUDGET_ROWS: usize = 4096;
 /// A point lookup costs as much as scanning this many rows.
 const ROWS_PER_LOOKUP: usize = 16;
 /// Reading this many value bytes costs as much as scanning one row.
@@ -92,8 +90,22 @@ pub(crate) trait View {
     }
 
     /// Charges the cost of scanning `rows` rows against the budget, if there is one.
-    fn charge(&self, _rows: usize) -> Result<(), ScanError> {
-        Ok(())
+    fn charge(&self, rows: usize) -> Result<(), ScanError> {
+        match self.budget() {
+            Some(budget) if !budget.charge(rows) => Err(ScanError::OverBudget),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records that the read keeps more pairs and bytes in memory.
+    fn retain(&self, pairs: usize, bytes: usize) {
+        if let Some(budget) = self.budget() {
+            budget.retain(pairs, bytes);
+        }
+    }
+
+    fn budget(&self) -> Option<&ReadBudget<'_>> {
+        None
     }
 }
 
@@ -103,16 +115,10 @@ impl View for Shared {
     }
 }
 
-/// The committed rows, for a thread that must not block. A long read fails with [`ScanError::OverBudget`].
+/// The committed rows. A read that exceeds the budget fails with [`ScanError::OverBudget`].
 pub(crate) struct BudgetedView<'a> {
-    shared: &'a Shared,
-    rows_left: Cell<usize>,
-}
-
-impl<'a> BudgetedView<'a> {
-    pub fn new(shared: &'a Shared) -> Self {
-        Self { shared, rows_left: Cell::new(BUDGET_ROWS) }
-    }
+    pub shared: &'a Shared,
+    pub budget: &'a ReadBudget<'a>,
 }
 
 impl View for BudgetedView<'_> {
@@ -133,16 +139,17 @@ impl View for BudgetedView<'_> {
             charge_result = self.charge(1 + key.len() / BYTES_PER_ROW);
             if charge_result.is_ok() { visit(key, row) } else { ControlFlow::Break(()) }
         };
-        let skipped_max = BUDGET_ROWS as u64;
-        if !self.shared.engine.try_scan_latest(range, direction, parts, skipped_max, &mut visit)? {
+        let engine = &self.shared.engine;
+        if !self.budget.is_short() {
+            engine.scan_latest(range, direction, parts, &mut visit)?;
+        } else if !engine.try_scan_latest(range, direction, parts, SHORT_ROWS as u64, &mut visit)? {
             return Err(ScanError::OverBudget);
         }
         charge_result
     }
 
-    fn charge(&self, rows: usize) -> Result<(), ScanError> {
-        self.rows_left.set(self.rows_left.take().checked_sub(rows).ok_or(ScanError::OverBudget)?);
-        Ok(())
+    fn budget(&self) -> Option<&ReadBudget<'_>> {
+        Some(self.budget)
     }
 }
 
@@ -462,17 +469,26 @@ pub(crate) fn load_pairs(
     mut on_pair: impl FnMut(usize, EncodedKeyValue),
 ) -> Result<(), ScanError> {
     view.charge(lookups.len() * ROWS_PER_LOOKUP)?;
-    let mut bytes = 0;
-    for lookups in lookups.chunks(MULTI_GET_RECORDS) {
+    let (mut loaded, mut bytes) = (0, 0);
+    for chunk in lookups.chunks(MULTI_GET_RECORDS) {
         // Sizes are known only after a read, so charge for the previous chunk.
-        view.charge(std::mem::take(&mut bytes) / BYTES_PER_ROW)?;
-        let revisions: Vec<Revision> = lookups.iter().map(|(_, revision)| *revision).collect();
-        for ((index, revision), record) in lookups.iter().zip(view.revisions(&revisions)?) {
+        let chunk_bytes = std::mem::take(&mut bytes);
+        view.charge(chunk_bytes / BYTES_PER_ROW).inspect_err(|_| {
+            if let Some(budget) = view.budget() {
+                budget.expect_more(chunk_bytes / MULTI_GET_RECORDS * (lookups.len() - loaded));
+            }
+        })?;
+
+        let revisions: Vec<Revision> = chunk.iter().map(|(_, revision)| *revision).collect();
+        for ((index, revision), record) in chunk.iter().zip(view.revisions(&revisions)?) {
             let (_, record) = record.ok_or(ScanError::MissingRecord(*revision))?;
             bytes += record.key_value.0.len();
             on_pair(*index, record.key_value);
         }
+        view.retain(0, bytes);
+        loaded += chunk.len();
     }
+
     // This read is complete, so ignore a budget overrun. The next read in the same transaction will fail instead.
     let _ = view.charge(bytes / BYTES_PER_ROW);
     Ok(())

@@ -54,7 +54,7 @@ enum ChangeSource {
 impl ChangeSource {
     fn choose(core: &Core, next: i64, to: i64) -> Self {
         let to = to.min(next + RESPONSE_REVISIONS_MAX as i64 - 1);
-        let bytes_max = core.options.chunk_bytes_max();
+        let bytes_max = core.options.chunk_bytes_max().min(core.history_bytes_max());
         if core.ring.covers(next) {
             let (revisions, next) = core.ring.read(next, to, bytes_max);
             Self::Ring { revisions, next }
@@ -320,15 +320,12 @@ impl CatchUpPlan {
 /// Delivers the scanned events to the watchers that still need them.
 fn finish(core: &mut Core, plan: &mut CatchUpPlan) {
     let scan_end = plan.next;
-    // If the turn read more than fits in one live response, its events count against the hub-wide memory budget.
-    // Smaller turns are bounded by the streams' queue limits.
     let is_large = plan.bytes > core.options.chunk_bytes_max();
-    let track = |chunk| if is_large { core.large_chunks.track(chunk) } else { chunk };
     let results: Vec<ScanResult> = plan
         .groups
         .iter_mut()
         .map(|group| ScanResult {
-            chunk: track(group.builder.finish()),
+            chunk: core.unsent_chunks.track(group.builder.finish()),
             next: group.next.unwrap_or(scan_end),
         })
         .collect();

@@ -74,9 +74,9 @@ impl ChunkBuilder {
     }
 }
 
-/// Tracks the memory that the chunks of large catch-up scans still hold.
+/// Tracks the memory that the chunks of unsent responses hold.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LargeChunks {
+pub(crate) struct UnsentChunks {
     total: Arc<AtomicUsize>,
 }
 
@@ -98,7 +98,7 @@ impl Drop for TrackedBytes {
     }
 }
 
-impl LargeChunks {
+impl UnsentChunks {
     pub(crate) fn bytes(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }
@@ -190,8 +190,8 @@ mod tests {
     }
 
     #[test]
-    fn large_chunks_are_counted_until_their_last_slice_is_dropped() {
-        let large = LargeChunks::default();
+    fn unsent_chunks_are_counted_until_their_last_slice_is_dropped() {
+        let large = UnsentChunks::default();
         let chunk_of = |text: &'static str| {
             let mut builder = ChunkBuilder::default();
             builder.push(1, text.into());

@@ -16,7 +16,7 @@ use parking_lot::MutexGuard;
 use slotmap::SlotMap;
 
 use crate::catch_up_queue::{CatchUpQueue, WatcherKey};
-use crate::chunk::{ChunkBuilder, LargeChunks};
+use crate::chunk::{ChunkBuilder, UnsentChunks};
 use crate::event::{RevisionEvents, StoredEvent, encode};
 use crate::history::History;
 use crate::inbox::Inbox;
@@ -26,7 +26,7 @@ use crate::output::WatchOutput;
 use crate::previous::{load_previous, must_load_previous};
 use crate::ring::RevisionRing;
 use crate::selector::Selector;
-use crate::stream_queue::StreamQueue;
+use crate::stream_queue::{Charge, StreamQueue};
 
 slotmap::new_key_type! { pub(crate) struct GroupKey; }
 
@@ -47,6 +47,9 @@ const UNBATCHED_REVISIONS_MAX: usize = 16;
 /// A stream with more queued bytes than this gets no periodic or early progress notifications,
 /// since its client is not reading.
 const PROGRESS_BACKLOG_BYTES_MAX: usize = 64 << 10;
+
+/// While unread responses exceed their budget, responses and queues shrink by this factor.
+const OVER_BUDGET_DIVISOR: usize = 32;
 
 pub(crate) type StreamId = u64;
 
@@ -135,7 +138,7 @@ pub(crate) struct Core {
     streams: HashMap<StreamId, StreamState>,
     next_stream: StreamId,
     pub(crate) catch_up: CatchUpQueue,
-    pub(crate) large_chunks: LargeChunks,
+    pub(crate) unsent_chunks: UnsentChunks,
     /// Streams with a pending progress request, and the revision that was visible when it arrived.
     progress_requests: Vec<(StreamId, i64)>,
     /// Watchers with a pending early progress notification, and the revision that it must reach. May
@@ -162,7 +165,7 @@ impl Core {
                 options.recent_events_max,
                 options.recent_bytes_max,
             ),
-            large_chunks: LargeChunks::default(),
+            unsent_chunks: UnsentChunks::default(),
             options,
             history,
             epoch: 0,
@@ -575,9 +578,10 @@ impl Core {
     /// Sends the builders' contents, which start no earlier than revision `first`.
     fn deliver(&mut self, first: i64) {
         let mut to_pause = Vec::new();
+        let charge = Charge { extra_bytes: 0, weight: self.weight() };
         for key in std::mem::take(&mut self.dirty_groups) {
             let group = &mut self.groups[key];
-            let chunk = group.builder.finish();
+            let chunk = self.unsent_chunks.track(group.builder.finish());
             for entry in &group.synced_watchers {
                 let mut next = first.max(entry.min_revision);
                 for (revision, events) in chunk.responses(next, UNBATCHED_REVISIONS_MAX) {
@@ -588,7 +592,7 @@ impl Core {
                         ..WatchOutput::default()
                     };
                     let fragment_limit = entry.fragment.then_some(self.options.fragment_bytes);
-                    if !entry.queue.push_events(output, fragment_limit, 0, &mut self.wakers) {
+                    if !entry.queue.push_events(output, fragment_limit, charge, &mut self.wakers) {
                         to_pause.push((entry.watcher, next));
                         break;
                     }
@@ -796,10 +800,11 @@ impl Core {
         is_large_turn: bool,
     ) -> bool {
         let extra_bytes = if is_large_turn {
-            self.history_bytes_max() - self.options.chunk_bytes_max()
+            self.history_bytes_max().saturating_sub(self.options.chunk_bytes_max())
         } else {
             0
         };
+        let charge = Charge { extra_bytes, weight: self.weight() };
         let watcher = &mut self.watchers[key];
         let Some(stream) = self.streams.get(&watcher.stream) else {
             return true;
@@ -811,8 +816,7 @@ impl Core {
             ..WatchOutput::default()
         };
         let fragment_limit = watcher.fragment.then_some(self.options.fragment_bytes);
-        let accepted =
-            stream.queue.push_events(output, fragment_limit, extra_bytes, &mut self.wakers);
+        let accepted = stream.queue.push_events(output, fragment_limit, charge, &mut self.wakers);
         if accepted {
             watcher.is_idle = false;
             self.responses_sent += 1;
@@ -823,11 +827,20 @@ impl Core {
     /// The current size limit for a catch-up response.
     pub(crate) fn history_bytes_max(&self) -> usize {
         let live_limit = self.options.chunk_bytes_max();
-        if self.large_chunks.bytes() < self.options.catch_up_budget_bytes() {
-            live_limit.max(self.options.history_bytes_max)
+        if self.is_over_budget() {
+            live_limit / OVER_BUDGET_DIVISOR
         } else {
-            live_limit
+            live_limit.max(self.options.history_bytes_max)
         }
+    }
+
+    /// How many times each byte of a response counts against its queue.
+    fn weight(&self) -> usize {
+        if self.is_over_budget() { OVER_BUDGET_DIVISOR } else { 1 }
+    }
+
+    fn is_over_budget(&self) -> bool {
+        self.unsent_chunks.bytes() >= self.options.unsent_budget_bytes()
     }
 
     /// Cancels a watcher whose events have been compacted.

@@ -15,7 +15,7 @@ pub struct HubOptions {
     /// The size limit of that cache. Default 16 MiB.
     pub recent_bytes_max: usize,
     /// The bytes queued between the apply thread and the hub. On overflow, all watchers catch up from the history.
-    /// Large catch-up responses that clients have not read have a separate budget of the same size. Default 64 MiB.
+    /// Responses that clients have not read have a separate budget of the same size. Default 64 MiB.
     pub inbox_bytes_max: usize,
     /// The fragment size for watchers with `fragment`: `--max-request-bytes` plus 512 KiB. Default 2 MiB.
     pub fragment_bytes: usize,
@@ -49,9 +49,9 @@ impl HubOptions {
         self.stream_queue_bytes_max / 2
     }
 
-    /// The memory budget for large catch-up responses that clients have not read yet. While it is exceeded, catch-up
-    /// uses the smaller size limit of live responses, so that stalled clients cannot exhaust memory.
-    pub(crate) fn catch_up_budget_bytes(&self) -> usize {
+    /// The memory budget for responses that clients have not read yet. While it is exceeded, a stream
+    /// gets only a few small responses, so that stalled clients cannot exhaust memory.
+    pub(crate) fn unsent_budget_bytes(&self) -> usize {
         self.inbox_bytes_max
     }
 }

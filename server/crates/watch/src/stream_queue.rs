@@ -25,6 +25,15 @@ pub(crate) struct QueuedOutput {
     cost: usize,
 }
 
+/// How a response with events counts against the queue's limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Charge {
+    /// Raises the limit for this response.
+    pub extra_bytes: usize,
+    /// Each byte of its events counts this many times.
+    pub weight: usize,
+}
+
 /// The responses of one stream that its connection has not taken yet.
 ///
 /// Events that would exceed the limit are rejected, and their watcher catches up from the history later. A queue that
@@ -72,44 +81,50 @@ impl StreamQueue {
             return;
         }
         self.control_count.fetch_add(1, Ordering::Relaxed);
-        self.append(&mut state, output, wakers);
+        self.append(&mut state, output, 1, wakers);
     }
 
     /// Queues a response with events, fragmented to `fragment_limit` if given. Returns false if the queue is full.
-    /// `extra_bytes` raises the limit for this response.
     pub(crate) fn push_events(
         &self,
         output: WatchOutput,
         fragment_limit: Option<usize>,
-        extra_bytes: usize,
+        Charge { extra_bytes, weight }: Charge,
         wakers: &mut Vec<Waker>,
     ) -> bool {
         let mut state = self.state.lock();
         let bytes = self.bytes.load(Ordering::SeqCst);
         if bytes > self.low_watermark()
-            && bytes + OUTPUT_OVERHEAD_BYTES + output.events.len() > self.limit + extra_bytes
+            && bytes + OUTPUT_OVERHEAD_BYTES + weight * output.events.len()
+                > self.limit + extra_bytes
         {
             return false;
         }
         match fragment_limit.filter(|limit| output.events.len() >= *limit / 2) {
             Some(limit) => {
                 for fragment in output.into_fragments(limit) {
-                    self.append(&mut state, fragment, wakers);
+                    self.append(&mut state, fragment, weight, wakers);
                 }
             }
-            None => self.append(&mut state, output, wakers),
+            None => self.append(&mut state, output, weight, wakers),
         }
         true
     }
 
-    fn append(&self, state: &mut QueueState, output: WatchOutput, wakers: &mut Vec<Waker>) {
+    fn append(
+        &self,
+        state: &mut QueueState,
+        output: WatchOutput,
+        weight: usize,
+        wakers: &mut Vec<Waker>,
+    ) {
         // Watchers with the same range and options share one buffer of events, so charge for it once.
         let is_shared = state.outputs.back().is_some_and(|last| {
             last.output.events.as_ptr() == output.events.as_ptr()
                 && last.output.events.len() == output.events.len()
         });
         let event_bytes = if is_shared { 0 } else { output.events.len() };
-        let cost = OUTPUT_OVERHEAD_BYTES + event_bytes;
+        let cost = OUTPUT_OVERHEAD_BYTES + weight * event_bytes;
         self.bytes.fetch_add(cost, Ordering::SeqCst);
         state.outputs.push_back(QueuedOutput { output, cost });
         wakers.extend(state.waker.take());
@@ -190,12 +205,14 @@ impl StreamQueue {
 mod tests {
     use super::*;
 
+    const PLAIN: Charge = Charge { extra_bytes: 0, weight: 1 };
+
     fn events(length: usize) -> WatchOutput {
         WatchOutput { events: vec![0; length].into(), ..WatchOutput::default() }
     }
 
     fn push(queue: &StreamQueue, length: usize) -> bool {
-        queue.push_events(events(length), None, 0, &mut Vec::new())
+        queue.push_events(events(length), None, PLAIN, &mut Vec::new())
     }
 
     fn take(queue: &StreamQueue, buffer: &mut VecDeque<QueuedOutput>) -> bool {
@@ -234,7 +251,7 @@ mod tests {
         let queue = StreamQueue::new(1 << 20);
         let output = events(1_000);
         for _ in 0..10 {
-            assert!(queue.push_events(output.clone(), None, 0, &mut Vec::new()));
+            assert!(queue.push_events(output.clone(), None, PLAIN, &mut Vec::new()));
         }
         assert_eq!(queue.bytes(), 1_000 + 10 * OUTPUT_OVERHEAD_BYTES);
         let mut buffer = VecDeque::new();

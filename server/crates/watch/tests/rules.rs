@@ -938,3 +938,20 @@ fn a_catch_up_scan_split_among_many_watchers_counts_against_the_memory_budget() 
     let statistics = store.hub.statistics();
     assert!(statistics.queued_bytes <= 10 * 10_000 + 50_000 + 40_000, "{statistics:?}");
 }
+
+#[test]
+fn stalled_streams_catch_up_in_small_steps_once_the_budget_is_used() {
+    let mut store = Fixture::with(HubOptions { inbox_bytes_max: 1 << 20, ..HubOptions::default() });
+    store.commit((0..3000).map(|_| put("k", &"v".repeat(1000))));
+    store.publish();
+
+    let mut first = store.client();
+    first.create(&starting_at(watch("k"), 2));
+    store.run_until_idle();
+    let mut stalled = store.client();
+    stalled.create(&starting_at(watch("k"), 2));
+    store.run_until_idle();
+
+    let events = std::iter::from_fn(|| stalled.next()).map(|response| response.events.len());
+    assert!((1..=48).contains(&events.sum::<usize>()));
+}

@@ -8,6 +8,7 @@ use metastore_grpc::{client_versions, counters};
 use metastore_member::Member;
 use metastore_store::EngineError;
 use metastore_telemetry::metrics::{self, Families, METRICS, runtimes};
+use tokio::sync::Semaphore;
 
 /// Runs on the blocking pool, because a scrape queries the storage engine's size and may visit many watch
 /// streams.
@@ -36,8 +37,15 @@ impl Drop for InFlight {
 }
 
 async fn scrape(member: Arc<Member>) -> HttpResponse {
-    let rendered = tokio::task::spawn_blocking(move || render(&member)).await;
-    match rendered {
+    /// A flood of scrapes must not start a thread for each.
+    static THREADS: Semaphore = Semaphore::const_new(2);
+
+    let thread = THREADS.acquire().await;
+    let rendered = tokio::task::spawn_blocking(move || {
+        let _thread = thread;
+        render(&member)
+    });
+    match rendered.await {
         Ok(Ok(body)) => text(StatusCode::OK, metrics::CONTENT_TYPE, body),
         Ok(Err(error)) => text(StatusCode::INTERNAL_SERVER_ERROR, PLAIN_TEXT, format!("{error}\n")),
         Err(_) => text(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "the member is stopping\n"),

@@ -13,6 +13,7 @@ use metastore_proto::{EncodedKeyValue, LeaseId, Term};
 use metastore_revision_model::{KeyRange, Revision};
 
 use super::{KeyDistribution, RandomCommands, ReferenceModel};
+use crate::ReadBudget;
 use crate::engine::{Direction, RowParts, SharedEngine, Table, WriteBatch};
 use crate::response::{Committed, RevisionEvents};
 use crate::{Applier, ReadError, Reader};
@@ -87,7 +88,8 @@ pub fn check_read_before_publication(engine: SharedEngine) {
         RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
     assert_eq!(reader.range(&range_with_key).expect("the engine works").kvs.len(), 1);
     let range_without_key = RangeRequest { key: "l".into(), ..range_with_key };
-    let response = reader.try_range(&range_without_key).expect("the engine works");
+    let response =
+        reader.try_range(&range_without_key, &ReadBudget::short()).expect("the engine works");
     assert!(response.is_some(), "a deletion outside the range must not use up the budget");
     applier.publish(changes).expect("the engine works");
 }
@@ -401,7 +403,9 @@ impl DifferentialTest {
         let expected = self.model.range(&request);
         let response = client_result(self.reader.range(&request));
         assert_eq!(response, expected, "{request:?}");
-        if let Some(response) = client_result(self.reader.try_range(&request)).transpose() {
+        if let Some(response) =
+            client_result(self.reader.try_range(&request, &ReadBudget::short())).transpose()
+        {
             assert_eq!(response, expected, "{request:?} with a budget");
         }
     }
@@ -429,7 +433,8 @@ impl DifferentialTest {
         let mut kvs = Vec::new();
         loop {
             let limit = 1 + self.random.below(5) as usize;
-            let chunk = cursor.next_chunk(limit).expect("nothing is compacted");
+            let chunk = cursor.next_chunk(limit, &ReadBudget::long(&|_| true));
+            let chunk = chunk.expect("nothing is compacted").expect("the budget is unlimited");
             assert!(chunk.kvs.len() <= limit);
             assert!(chunk.done || !chunk.kvs.is_empty());
             kvs.extend(chunk.kvs);
@@ -461,7 +466,9 @@ impl DifferentialTest {
         let expected = self.model.read_only_txn(&request);
         let response = client_result(self.reader.read_only_txn(&request));
         assert_eq!(response, expected, "{request:?}");
-        if let Some(response) = client_result(self.reader.try_read_only_txn(&request)).transpose() {
+        if let Some(response) =
+            client_result(self.reader.try_read_only_txn(&request, &ReadBudget::short())).transpose()
+        {
             assert_eq!(response, expected, "{request:?} with a budget");
         }
     }

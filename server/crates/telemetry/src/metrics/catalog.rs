@@ -109,9 +109,9 @@ metrics! {
         _ = counter("etcd_server_client_requests_total",
             "Requests by the API version that the client reports. Reveals old clients before an upgrade. Versions beyond the first 64 count as `other`.")
             .labels(&["type", "client_api_version"]);
-        client_limit_rejections: IntCounterVec = counter("metastore_client_limit_rejections_total",
-            "Requests rejected because a client had reached its limit of `watches`, `streams` or `bytes`. The options --client-max-… set the limits.")
-            .labels(&["resource"]);
+        throttled_requests: IntCounterVec = counter("metastore_throttled_requests_total",
+            "Requests that waited over 100 ms for a resource (`delayed`), or failed with `too many requests` for lack of it (`rejected`). The log names the heaviest client.")
+            .labels(&["resource", "outcome"]);
         health_failures: IntCounter = counter("etcd_server_health_failures",
             "Requests for /health that found this member unhealthy.");
         health_successes: IntCounter = counter("etcd_server_health_success",

@@ -1,0 +1,282 @@
+//! Overload protection: keeps one client from taking the memory, the threads or the Raft log that
+//! the others need.
+//!
+//! Each scarce resource is a [`Pool`], whose size follows from the memory budget and the cores. A
+//! request waits for its permits in a fair queue. If it cannot get them in time, it fails with
+//! `too many requests` before it has had any effect.
+
+mod pool;
+mod reads;
+mod responses;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{Extensions, HeaderMap};
+use metastore_grpc::precheck;
+use metastore_proto::error_text::EtcdError;
+use metastore_telemetry::log::Level;
+use metastore_telemetry::metrics::METRICS;
+use metastore_telemetry::recent::event;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+pub(crate) use self::pool::Permit;
+use self::pool::{Connection, Pool};
+pub(crate) use self::reads::{Read, ReadKind};
+pub(crate) use self::responses::{ResponseSlot, STALL_TIMEOUT, hold};
+use self::writes::WriteLimit;
+pub(crate) use self::writes::{InFlight, WriteCost};
+use crate::Services;
+use crate::policy::credentials;
+
+/// The memory that each connection may use even if a pool is exhausted. So a connection with a few
+/// small requests is never rejected.
+pub(crate) const ALLOWANCE_BYTES: u64 = 128 << 10;
+/// The memory of a call: the HTTP/2 stream and the task. It also covers a small request and response.
+pub(crate) const CALL_BYTES: u64 = 8 << 10;
+
+/// The memory of a stream besides its watches.
+pub(crate) const STREAM_BYTES: u64 = 16 << 10;
+
+/// A request that waits longer than this counts as delayed.
+const DELAY_COUNTED: Duration = Duration::from_millis(100);
+/// A request that waits longer than this is logged, like a rejected one.
+const DELAY_LOGGED: Duration = Duration::from_secs(1);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What the limits are derived from.
+#[derive(Clone, Copy, Debug)]
+pub struct ThrottleOptions {
+    /// The memory budget, in bytes. Requests wait to stay within it.
+    pub budget_bytes: u64,
+    /// The memory that the process can use, in bytes: the limit of its cgroup or of the machine.
+    pub limit_bytes: u64,
+    /// The bytes of requests beyond which new ones are rejected. Streams and watches get as much.
+    pub request_bytes: u64,
+    /// The number of cores that the process can use.
+    pub cores: u64,
+}
+
+/// What a request can wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Resource {
+    /// Bytes of requests. Nothing waits for these, because a waiting request would use them too.
+    RequestMemory,
+    /// Bytes of streams and watches. Nothing waits for these either.
+    StreamMemory,
+    /// Bytes of the responses to short reads.
+    ResponseMemory,
+    /// Bytes of the responses to long reads.
+    ListMemory,
+    /// Threads for reads of single keys, if they cannot run inline.
+    PointReads,
+    /// Threads for reads of up to about a millisecond, if they cannot run inline.
+    ShortReads,
+    /// Threads for all other reads.
+    LongReads,
+    /// The cost of the writes that have been proposed and are not applied yet.
+    Writes,
+    /// Password checks.
+    Logins,
+    /// Snapshot downloads.
+    Snapshots,
+}
+
+impl Resource {
+    const ALL: [Self; 10] = [
+        Self::RequestMemory,
+        Self::StreamMemory,
+        Self::ResponseMemory,
+        Self::ListMemory,
+        Self::PointReads,
+        Self::ShortReads,
+        Self::LongReads,
+        Self::Writes,
+        Self::Logins,
+        Self::Snapshots,
+    ];
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::RequestMemory => "request_memory",
+            Self::StreamMemory => "stream_memory",
+            Self::ResponseMemory => "response_memory",
+            Self::ListMemory => "list_memory",
+            Self::PointReads => "point_reads",
+            Self::ShortReads => "short_reads",
+            Self::LongReads => "long_reads",
+            Self::Writes => "writes",
+            Self::Logins => "logins",
+            Self::Snapshots => "snapshots",
+        }
+    }
+
+    fn pool(self, options: &ThrottleOptions) -> Arc<Pool> {
+        // One more than the cores, so that a single connection can still use two of two.
+        let threads = options.cores + 1;
+        match self {
+            Self::RequestMemory | Self::StreamMemory => {
+                Pool::new(options.request_bytes, ALLOWANCE_BYTES)
+            }
+            Self::ResponseMemory => Pool::new(options.budget_bytes / 16, ALLOWANCE_BYTES),
+            Self::ListMemory => Pool::new(options.budget_bytes / 4, ALLOWANCE_BYTES),
+            // These mostly wait for the disk.
+            Self::PointReads => Pool::new(4 * threads, 0),
+            Self::ShortReads | Self::LongReads => Pool::new(threads, 0),
+            Self::Writes => Pool::new(writes::LIMIT_MIN, 0),
+            Self::Logins | Self::Snapshots => Pool::new(2 * threads, 0),
+        }
+    }
+
+    /// How much of its timeout a request may spend waiting. Under overload, every request waits this
+    /// long, so the rest must suffice to serve it. Otherwise all work would be wasted.
+    fn patience(self, timeout: Duration) -> Duration {
+        match self {
+            Self::ListMemory | Self::LongReads | Self::Snapshots => timeout / 2,
+            _ => timeout / 4 * 3,
+        }
+    }
+}
+
+/// The pools of a member.
+pub(crate) struct Throttle {
+    pools: [Arc<Pool>; Resource::ALL.len()],
+    last_logged: [Mutex<Option<Instant>>; Resource::ALL.len()],
+    write_limit: WriteLimit,
+    /// No response may be larger. The rest of the memory is for the caches and the other pools.
+    response_bytes_max: u64,
+}
+
+impl Throttle {
+    pub fn new(options: &ThrottleOptions) -> Self {
+        Self {
+            pools: Resource::ALL.map(|resource| resource.pool(options)),
+            last_logged: Default::default(),
+            write_limit: WriteLimit::new(options.budget_bytes),
+            response_bytes_max: options.limit_bytes / 8 * 5,
+        }
+    }
+
+    pub fn pool(&self, resource: Resource) -> &Arc<Pool> {
+        &self.pools[resource as usize]
+    }
+
+    /// Reserves request or stream memory.
+    ///
+    /// # Errors
+    /// `too many requests` if the connection has used up its share.
+    pub fn reserve(
+        &self,
+        resource: Resource,
+        connection: Connection,
+        bytes: u64,
+    ) -> Result<Permit, EtcdError> {
+        self.pool(resource).try_acquire(connection, bytes).ok_or_else(|| self.reject(resource))
+    }
+
+    /// Counts and logs a rejection, and returns its error.
+    pub fn reject(&self, resource: Resource) -> EtcdError {
+        METRICS.throttled_requests.with_label_values(&[resource.name(), "rejected"]).inc();
+        self.log(resource, "rejected");
+        EtcdError::RequestTooManyRequests
+    }
+
+    fn record_wait(&self, resource: Resource, waited: Duration) {
+        if waited > DELAY_COUNTED {
+            METRICS.throttled_requests.with_label_values(&[resource.name(), "delayed"]).inc();
+        }
+        if waited > DELAY_LOGGED {
+            self.log(resource, "delayed");
+        }
+    }
+
+    /// Names the heaviest client, which is not always the one whose request was throttled.
+    fn log(&self, resource: Resource, outcome: &str) {
+        {
+            let mut last_logged = self.last_logged[resource as usize].lock();
+            if last_logged.is_some_and(|last| last.elapsed() < LOG_INTERVAL) {
+                return;
+            }
+            *last_logged = Some(Instant::now());
+        }
+
+        let Some(client) = self.pool(resource).heaviest_connection() else { return };
+        let resource = resource.name();
+        tracing::warn!(resource, outcome, "heaviest-client" = client, "throttling requests");
+        let text =
+            format!("Requests are {outcome} for {resource}; the heaviest client is {client}");
+        event(Level::Warn, text);
+    }
+}
+
+/// Request extension for a small write that removes what an earlier one has left. It is never
+/// delayed or rejected.
+#[derive(Clone, Copy)]
+pub(crate) struct Exempt;
+
+/// The sender of a request, on whose account permits are taken.
+#[derive(Clone, Copy)]
+pub(crate) struct Client<'a> {
+    pub services: &'a Services,
+    pub connection: Connection,
+    pub headers: &'a HeaderMap,
+    pub extensions: &'a Extensions,
+    pub arrived: Instant,
+}
+
+impl Client<'_> {
+    fn throttle(&self) -> &Throttle {
+        self.services.throttle()
+    }
+
+    /// When the client stops waiting for its response.
+    fn deadline(&self) -> Option<Instant> {
+        self.arrived.checked_add(precheck::timeout(self.headers)?)
+    }
+
+    fn end_of_patience(&self, resource: Resource) -> Option<Instant> {
+        self.arrived.checked_add(resource.patience(precheck::timeout(self.headers)?))
+    }
+
+    /// Waits for a permit.
+    ///
+    /// # Errors
+    /// `too many requests` if too little of the request's timeout is left.
+    pub async fn acquire(&self, resource: Resource, amount: u64) -> Result<Permit, EtcdError> {
+        match self.throttle().pool(resource).try_acquire(self.connection, amount) {
+            Some(permit) => Ok(permit),
+            None => Box::pin(self.wait_with_patience(resource, amount)).await,
+        }
+    }
+
+    async fn wait_with_patience(
+        &self,
+        resource: Resource,
+        amount: u64,
+    ) -> Result<Permit, EtcdError> {
+        let permit =
+            with_deadline(self.end_of_patience(resource), self.wait(resource, amount)).await;
+        permit.ok_or_else(|| self.throttle().reject(resource))
+    }
+
+    async fn wait(&self, resource: Resource, amount: u64) -> Permit {
+        let auth = self.services.member().keyspace.auth();
+        let user = || auth.try_resolve_user(&credentials(self.headers, self.extensions));
+        let user = auth.is_enabled().then(user).flatten();
+
+        let (pool, started) = (self.throttle().pool(resource), Instant::now());
+        let permit = pool.acquire(self.connection, user, self.arrived, amount).await;
+        self.throttle().record_wait(resource, started.elapsed());
+        permit
+    }
+}
+
+/// Returns `None` if `work` is still pending at the deadline.
+async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
+}

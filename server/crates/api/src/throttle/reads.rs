@@ -1,0 +1,274 @@
+//! Decides where a read runs, and reserves the memory for its response.
+//!
+//! What a read costs is unknown until it has run. So it is first tried with a small budget, usually
+//! inline. If it exceeds that, it starts again on one of a few threads, where it reserves memory as
+//! its response grows. If no memory is free, it drops what it has, waits for its estimated size and
+//! starts once more. A read never waits for memory while it holds any, so reads cannot deadlock.
+
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use metastore_proto::RequestError;
+use metastore_proto::error_text::EtcdError;
+use metastore_store::{ReadBudget, ReadError};
+use tokio::sync::oneshot;
+
+use super::{ALLOWANCE_BYTES, CALL_BYTES, Client, Permit, Resource, ResponseSlot, with_deadline};
+
+/// Faster reads cost less than a thread switch, so they are always worth running inline.
+const INLINE_FREE: Duration = Duration::from_micros(50);
+/// Slower inline reads may take half of a client thread's time, in bursts of about this length.
+const INLINE_BURST: Duration = Duration::from_millis(5);
+/// A long read reserves memory in steps of this size.
+const RESERVE_STEP_BYTES: u64 = ALLOWANCE_BYTES;
+
+thread_local! {
+    /// When this thread will have made up for the time that it spent on inline reads.
+    static INLINE_REPAID_AT: Cell<Instant> = Cell::new(Instant::now());
+}
+
+/// A read that can be repeated. Returns `None` if it exceeds the budget.
+pub(crate) trait Read<T>:
+    Fn(&ReadBudget<'_>) -> Result<Option<T>, ReadError> + Send + Sync + 'static
+{
+}
+
+impl<T, F> Read<T> for F where
+    F: Fn(&ReadBudget<'_>) -> Result<Option<T>, ReadError> + Send + Sync + 'static
+{
+}
+
+/// What a read's request says about its cost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadKind {
+    /// It reads one key.
+    Point,
+    /// It may read any number of keys.
+    Range,
+}
+
+/// The result of a read with a budget, and the bytes that it holds.
+type Attempt<T> = Result<Option<(T, u64)>, ReadError>;
+
+impl Client<'_> {
+    /// Runs a read. Keep the permit until the response has been sent.
+    ///
+    /// # Errors
+    /// The read's own error, `too many requests`, or an error if the response would not fit into
+    /// the member's memory.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        kind: ReadKind,
+        read: impl Read<T>,
+    ) -> Result<(T, Option<Permit>), RequestError> {
+        let inline = self.try_inline(kind, &read).transpose()?;
+        let (is_short, memory_needed) = match inline {
+            Some(Some((response, bytes))) => match self.try_reserve_response(bytes) {
+                Ok(memory) => return Ok((response, memory)),
+                Err(bytes) => (true, bytes),
+            },
+            Some(None) => (false, 0),
+            None => (true, 0),
+        };
+
+        let read: Arc<dyn Read<T>> = Arc::new(read);
+        let on_a_thread = async {
+            if is_short && let Some(done) = self.read_short(kind, &read, memory_needed).await? {
+                return Ok(done);
+            }
+            let (response, memory) = self.read_long(&read).await?;
+            Ok((response, Some(memory)))
+        };
+        let outcome = Box::pin(with_deadline(self.deadline(), on_a_thread)).await;
+        outcome.unwrap_or(Err(EtcdError::DeadlineExceeded.into()))
+    }
+
+    /// Runs other long work on a thread. `work` should stop once its argument returns true.
+    ///
+    /// # Errors
+    /// The error of `work`, or `too many requests`.
+    pub async fn run_long<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Fn() -> bool) -> Result<T, RequestError> + Send + 'static,
+    ) -> Result<T, RequestError> {
+        let thread = self.acquire(Resource::LongReads, 1).await?;
+        let outcome = with_deadline(self.deadline(), run_blocking(thread, work)).await;
+        outcome.ok_or(EtcdError::DeadlineExceeded)??
+    }
+
+    /// Returns `None` if this thread cannot afford the attempt, or might block on the disk.
+    fn try_inline<T>(&self, kind: ReadKind, read: &impl Read<T>) -> Option<Attempt<T>> {
+        let latency = self.services.member().keyspace.read_latency();
+        let (started, repaid_at) = (Instant::now(), INLINE_REPAID_AT.get());
+        if latency.is_high() || repaid_at > started + INLINE_BURST {
+            return None;
+        }
+
+        let attempt = attempt_short(read);
+        let elapsed = started.elapsed();
+        if kind == ReadKind::Point {
+            latency.record(elapsed);
+        }
+        if elapsed > INLINE_FREE {
+            INLINE_REPAID_AT.set(repaid_at.max(started) + 2 * elapsed);
+        }
+        Some(attempt)
+    }
+
+    /// Reserves memory for the response to a short read, or returns the bytes to wait for.
+    fn try_reserve_response(&self, bytes: u64) -> Result<Option<Permit>, u64> {
+        if bytes <= CALL_BYTES / 2 {
+            return Ok(None);
+        }
+        let pool = self.throttle().pool(Resource::ResponseMemory);
+        pool.try_acquire(self.connection, bytes).map(Some).ok_or(bytes)
+    }
+
+    /// Returns `None` if the read is not short.
+    async fn read_short<T: Send + 'static>(
+        &self,
+        kind: ReadKind,
+        read: &Arc<dyn Read<T>>,
+        mut memory_needed: u64,
+    ) -> Result<Option<(T, Option<Permit>)>, RequestError> {
+        let threads = match kind {
+            ReadKind::Point => Resource::PointReads,
+            ReadKind::Range => Resource::ShortReads,
+        };
+
+        loop {
+            let (memory, thread) =
+                self.wait_for_turn(Resource::ResponseMemory, memory_needed, threads).await?;
+            let (read, keyspace) = (Arc::clone(read), Arc::clone(&self.services.member().keyspace));
+            let attempt = run_blocking(thread, move |_| {
+                let started = Instant::now();
+                let attempt = attempt_short(&*read);
+                if kind == ReadKind::Point {
+                    keyspace.read_latency().record(started.elapsed());
+                }
+                (attempt, memory)
+            });
+
+            let (attempt, mut memory) = attempt.await?;
+            let Some((response, bytes)) = attempt? else { return Ok(None) };
+            if memory_needed > 0 {
+                // The values may have grown since the first attempt, but only within the budget.
+                memory.resize(bytes);
+                return Ok(Some((response, Some(memory))));
+            }
+            match self.try_reserve_response(bytes) {
+                Ok(memory) => return Ok(Some((response, memory))),
+                Err(bytes) => memory_needed = bytes,
+            }
+        }
+    }
+
+    async fn read_long<T: Send + 'static>(
+        &self,
+        read: &Arc<dyn Read<T>>,
+    ) -> Result<(T, Permit), RequestError> {
+        // An HTTP handler also holds a copy of the response, and its JSON.
+        let copies = if self.extensions.get::<ResponseSlot>().is_some() { 4 } else { 1 };
+        let limits = ListLimits {
+            permit_bytes: self.throttle().pool(Resource::ListMemory).amount_max(),
+            response_bytes: self.throttle().response_bytes_max / copies,
+        };
+
+        let mut memory_needed = 0;
+        loop {
+            let (memory, thread) = self
+                .wait_for_turn(Resource::ListMemory, memory_needed, Resource::LongReads)
+                .await?;
+            let read = Arc::clone(read);
+            let attempt = move |is_cancelled: &dyn Fn() -> bool| {
+                attempt_long(&*read, memory, limits, is_cancelled)
+            };
+
+            match run_blocking(thread, attempt).await?? {
+                Ok(done) => return Ok(done),
+                Err(bytes) => memory_needed = bytes,
+            }
+        }
+    }
+
+    /// Waits for `bytes` of memory, which may be 0, and then for a thread.
+    async fn wait_for_turn(
+        &self,
+        memory: Resource,
+        bytes: u64,
+        threads: Resource,
+    ) -> Result<(Permit, Permit), EtcdError> {
+        if bytes == 0 {
+            let memory = self.throttle().pool(memory).empty_permit(self.connection);
+            return Ok((memory, self.acquire(threads, 1).await?));
+        }
+
+        // The wait for memory may have used up the request's patience. Giving up now would waste it.
+        let memory = self.acquire(memory, bytes).await?;
+        Ok((memory, self.wait(threads, 1).await))
+    }
+}
+
+fn attempt_short<T>(read: &(impl Read<T> + ?Sized)) -> Attempt<T> {
+    let budget = ReadBudget::short();
+    Ok(read(&budget)?.map(|response| (response, budget.retained_bytes())))
+}
+
+#[derive(Clone, Copy)]
+struct ListLimits {
+    /// The largest permit. Only one read can have it, and that read may exceed it.
+    permit_bytes: u64,
+    response_bytes: u64,
+}
+
+/// Runs a read while its memory can grow. The inner error is the memory to wait for.
+fn attempt_long<T>(
+    read: &dyn Read<T>,
+    memory: Permit,
+    limits: ListLimits,
+    is_cancelled: &dyn Fn() -> bool,
+) -> Result<Result<(T, Permit), u64>, RequestError> {
+    let memory = RefCell::new(memory);
+    let may_continue = |bytes: u64| {
+        let mut memory = memory.borrow_mut();
+        let wanted = bytes.next_multiple_of(RESERVE_STEP_BYTES).min(limits.permit_bytes);
+        let has_memory =
+            bytes.min(limits.permit_bytes) <= memory.amount() || memory.try_resize(wanted);
+        has_memory && bytes <= limits.response_bytes && !is_cancelled()
+    };
+
+    let budget = ReadBudget::long(&may_continue);
+    let response = read(&budget)?;
+    let (bytes, expected) = (budget.retained_bytes(), budget.expected_bytes());
+    let mut memory = memory.into_inner();
+
+    match response {
+        Some(response) => {
+            memory.resize(bytes.min(limits.permit_bytes));
+            Ok(Ok((response, memory)))
+        }
+        None if bytes > limits.response_bytes => Err(RequestError::Unknown(format!(
+            "the response is larger than the {} MiB that this member's memory allows: \
+             read the range in pages, with a limit",
+            limits.response_bytes >> 20
+        ))),
+        // At least doubling bounds the number of attempts.
+        None => Ok(Err((expected + expected / 8).max(2 * bytes).max(1))),
+    }
+}
+
+/// Runs `work` on the blocking pool. Its argument tells whether this future has been dropped.
+async fn run_blocking<T: Send + 'static>(
+    thread: Permit,
+    work: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
+) -> Result<T, EtcdError> {
+    let (sender, receiver) = oneshot::channel();
+    tokio::task::spawn_blocking(move || {
+        let output = work(&|| sender.is_closed());
+        drop(thread);
+        // This only fails if the request has been cancelled.
+        let _ = sender.send(output);
+    });
+    receiver.await.map_err(|_| EtcdError::Stopped)
+}

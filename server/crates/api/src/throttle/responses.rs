@@ -1,0 +1,154 @@
+//! Keeps a response's memory reserved until it has been sent, or until its client has stalled.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use metastore_grpc::ResponseBody;
+use metastore_proto::error_text::EtcdError;
+use parking_lot::Mutex;
+use tokio::task::AbortHandle;
+use tonic::Status;
+
+use super::Permit;
+
+/// A response is dropped if its client reads hardly any of it for this long, while another
+/// connection waits for the memory.
+pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Reading this much in [`STALL_TIMEOUT`] is always enough, and so is an eighth of the response.
+const PROGRESS_BYTES: u64 = 4 << 20;
+/// The connection holds on to one chunk, which cannot be taken back.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Request extension through which an HTTP handler takes over the memory of the response that it
+/// converts.
+#[derive(Clone, Default)]
+pub(crate) struct ResponseSlot(pub Arc<Mutex<Option<Permit>>>);
+
+/// Returns a body that holds `memory` until it has been sent.
+pub(crate) fn hold(body: ResponseBody, memory: Permit) -> ResponseBody {
+    if memory.amount() <= CHUNK_BYTES as u64 {
+        return body.with_guard(memory);
+    }
+
+    let size_hint = body.size_hint();
+    let unsent = Unsent { body, rest: Bytes::new(), memory, sent_bytes: 0 };
+    let unsent = Arc::new(Mutex::new(Some(unsent)));
+    let watchdog = tokio::spawn(drop_if_stalled(Arc::downgrade(&unsent))).abort_handle();
+    ResponseBody::streaming(RevocableBody { unsent, size_hint, watchdog })
+}
+
+struct Unsent {
+    body: ResponseBody,
+    /// The rest of a frame that is larger than a chunk.
+    rest: Bytes,
+    memory: Permit,
+    /// Since the last check.
+    sent_bytes: u64,
+}
+
+/// The connection does not poll a body whose client has stopped reading, so this takes a task.
+async fn drop_if_stalled(unsent: Weak<Mutex<Option<Unsent>>>) {
+    loop {
+        tokio::time::sleep(STALL_TIMEOUT).await;
+        let Some(unsent) = unsent.upgrade() else { return };
+
+        let is_stalled = |it: &mut Unsent| {
+            let expected = PROGRESS_BYTES.min(it.memory.amount() / 8);
+            std::mem::take(&mut it.sent_bytes) < expected && it.memory.is_contended()
+        };
+        if let Some(dropped) = unsent.lock().take_if(is_stalled) {
+            let bytes = dropped.memory.amount();
+            return tracing::warn!(bytes, "dropped a response because its client stopped reading");
+        }
+    }
+}
+
+struct RevocableBody {
+    unsent: Arc<Mutex<Option<Unsent>>>,
+    size_hint: SizeHint,
+    watchdog: AbortHandle,
+}
+
+impl Body for RevocableBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut unsent = self.unsent.lock();
+        let Some(unsent) = &mut *unsent else {
+            return Poll::Ready(Some(Err(EtcdError::RequestTooManyRequests.into())));
+        };
+
+        if unsent.rest.is_empty() {
+            let frame = ready!(Pin::new(&mut unsent.body).poll_frame(context));
+            let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
+            match data {
+                Some(data) if data.len() > CHUNK_BYTES => unsent.rest = data.clone(),
+                _ => {
+                    unsent.sent_bytes += data.map_or(0, Bytes::len) as u64;
+                    return Poll::Ready(frame);
+                }
+            }
+        }
+
+        // A slice would keep the whole frame alive.
+        let chunk = unsent.rest.split_to(unsent.rest.len().min(CHUNK_BYTES));
+        unsent.sent_bytes += chunk.len() as u64;
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&chunk)))))
+    }
+
+    /// The size of the whole body. hyper only asks before it starts to send.
+    fn size_hint(&self) -> SizeHint {
+        self.size_hint
+    }
+}
+
+impl Drop for RevocableBody {
+    fn drop(&mut self) {
+        self.watchdog.abort();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+    use std::net::SocketAddr;
+
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+    use crate::throttle::Pool;
+
+    const BYTES: u64 = 1 << 20;
+
+    async fn next(body: &mut ResponseBody) -> Option<Result<Frame<Bytes>, Status>> {
+        poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_response_is_dropped_only_if_it_stalls_while_another_connection_waits() {
+        let pool = Pool::new(2 * BYTES - 1, 0);
+        let memory = pool.try_acquire(None, BYTES).expect("the pool is unused");
+        let mut body = hold(ResponseBody::plain(vec![7; BYTES as usize]), memory);
+        tokio::time::sleep(10 * STALL_TIMEOUT).await;
+
+        tokio::time::sleep(STALL_TIMEOUT / 8).await;
+
+        let other = Some(SocketAddr::from(([10, 0, 0, 1], 1)));
+        let mut waiting = Box::pin(pool.acquire(other, None, Instant::now(), BYTES));
+        for _ in 0..10 {
+            assert!(next(&mut body).await.is_some_and(|frame| frame.is_ok()));
+            assert!(timeout(STALL_TIMEOUT / 4, &mut waiting).await.is_err());
+        }
+
+        assert!(timeout(3 * STALL_TIMEOUT, waiting).await.is_ok());
+        assert!(next(&mut body).await.is_some_and(|frame| frame.is_err()));
+    }
+}

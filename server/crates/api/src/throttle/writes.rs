@@ -1,0 +1,366 @@
+//! Admits writes by their cost, and limits the cost in flight by the delay that it causes.
+//!
+//! The Raft log is first in, first out, and linearizable reads wait for it too. So writes queue here
+//! instead, where the queue is fair and a rejection has no effect. Like TCP Vegas, the limit grows
+//! while the latency stays near the lowest one seen, so a slow disk or link is no reason to throttle.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use metastore_auth::{AuthState, Identity};
+use metastore_proto::RequestError;
+
+use metastore_proto::etcdserverpb::request_op::Request;
+use metastore_proto::etcdserverpb::{
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use metastore_store::ReadBudget;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{CALL_BYTES, Client, Exempt, Permit, ReadKind, Resource, with_deadline};
+use crate::Services;
+
+/// The cost of a proposal besides its operations. One small put costs 1.
+const PROPOSAL_COST: u64 = 2;
+/// Writing or returning this many bytes costs 1.
+const BYTES_PER_COST: u64 = 2048;
+/// Scanning or deleting this many keys costs 1.
+const KEYS_PER_COST: u64 = 4;
+/// Every write of kube-apiserver has a get for conflicts. It is looked up in advance only if its
+/// connection holds more request memory than this, so that the usual write costs no more.
+const BUSY_CONNECTION_BYTES: u64 = 64 * CALL_BYTES;
+/// The lowest limit: about 10 ms of work.
+pub(super) const LIMIT_MIN: u64 = 1024;
+/// The queueing delay at which the limit stops growing.
+const DELAY_TARGET: Duration = Duration::from_millis(30);
+/// How often the latency without queueing is measured again.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a write's request says about its cost.
+#[derive(Debug, Default)]
+pub(crate) struct WriteCost {
+    operations: u64,
+    /// What applying it will read. The cost of that depends on the stored data.
+    reads: Vec<RangeRequest>,
+    /// The get with which a compare-and-swap reports a conflict.
+    get_on_conflict: Option<RangeRequest>,
+}
+
+impl WriteCost {
+    pub fn of_put(put: &PutRequest) -> Self {
+        let mut cost = Self::default();
+        cost.add_put(put);
+        cost
+    }
+
+    pub fn of_delete(delete: &DeleteRangeRequest) -> Self {
+        let mut cost = Self::default();
+        cost.add_delete(delete);
+        cost
+    }
+
+    /// Counts both branches.
+    pub fn of_txn(txn: &TxnRequest) -> Self {
+        let mut cost = Self::default();
+        cost.add_txn(txn);
+
+        if let [RequestOp { request: Some(Request::RequestRange(get)) }] = &txn.failure[..]
+            && get.range_end.is_empty()
+        {
+            cost.get_on_conflict = cost.reads.pop();
+        }
+        cost
+    }
+
+    pub fn operations(&self) -> u64 {
+        self.operations
+    }
+
+    fn add_put(&mut self, put: &PutRequest) {
+        self.operations += 1;
+        if put.prev_kv || put.ignore_value {
+            self.reads.push(RangeRequest { key: put.key.clone(), ..RangeRequest::default() });
+        }
+    }
+
+    fn add_delete(&mut self, delete: &DeleteRangeRequest) {
+        self.operations += 1;
+        if delete.prev_kv || !delete.range_end.is_empty() {
+            let DeleteRangeRequest { key, range_end, prev_kv } = delete.clone();
+            let count_only = !prev_kv;
+            self.reads.push(RangeRequest { key, range_end, count_only, ..RangeRequest::default() });
+        }
+    }
+
+    fn add_txn(&mut self, txn: &TxnRequest) {
+        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
+            let (key, range_end) = (compare.key.clone(), compare.range_end.clone());
+            self.reads.push(RangeRequest {
+                key,
+                range_end,
+                count_only: true,
+                ..Default::default()
+            });
+        }
+
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match &operation.request {
+                Some(Request::RequestPut(put)) => self.add_put(put),
+                Some(Request::RequestDeleteRange(delete)) => self.add_delete(delete),
+                Some(Request::RequestTxn(nested)) => self.add_txn(nested),
+
+                Some(Request::RequestRange(range)) => self.add_range(range),
+                None => {}
+            }
+        }
+    }
+
+    fn add_range(&mut self, range: &RangeRequest) {
+        self.operations += 1;
+        // A lock's owner is found by sorting. That scans all keys, and returns one.
+        let is_scan = range.limit == 1 && range.sort_order != 0;
+        self.reads.push(RangeRequest { count_only: range.count_only || is_scan, ..range.clone() });
+    }
+}
+
+impl Client<'_> {
+    /// Waits until a write may be proposed. `request_bytes` is the size of its request. Also returns
+    /// the memory for its response, if that is large.
+    ///
+    /// # Errors
+    /// `too many requests`, or an error if the response would not fit into the member's memory. The
+    /// write must then not be proposed.
+    pub async fn admit_write(
+        &self,
+        mut cost: WriteCost,
+        request_bytes: u64,
+    ) -> Result<(InFlight, Option<Permit>), RequestError> {
+        let is_busy = || {
+            self.throttle().pool(Resource::RequestMemory).held(self.connection)
+                > BUSY_CONNECTION_BYTES
+        };
+        cost.reads.extend(cost.get_on_conflict.take().filter(|_| is_busy()));
+
+        let mut total = PROPOSAL_COST + cost.operations + request_bytes / BYTES_PER_COST;
+        let mut memory = None;
+        if !cost.reads.is_empty() {
+            let (read_cost, permit) = Box::pin(self.measure(cost.reads)).await?;
+            (total, memory) = (total + read_cost, permit);
+        }
+
+        let pool = self.throttle().pool(Resource::Writes);
+        let permit = match pool.try_acquire(self.connection, total) {
+            Some(permit) => permit,
+            None if self.extensions.get::<Exempt>().is_some() => pool.empty_permit(self.connection),
+            None => Box::pin(self.wait_for_write(total)).await?,
+        };
+        let services = self.services.clone();
+        Ok((InFlight { services, permit: Some(permit), admitted: Instant::now() }, memory))
+    }
+
+    async fn wait_for_write(&self, cost: u64) -> Result<Permit, RequestError> {
+        let replication = &self.services.member().replication;
+        let timeout = Instant::now() + replication.request_timeout();
+        let patience =
+            self.end_of_patience(Resource::Writes).map_or(timeout, |end| end.min(timeout));
+
+        let mut wait = pin!(self.wait(Resource::Writes, cost));
+        match with_deadline(Some(patience), &mut wait).await {
+            Some(permit) => Ok(permit),
+            None if replication.leader().is_some() => {
+                Err(self.throttle().reject(Resource::Writes).into())
+            }
+            // This is not overload, so fail as etcd does.
+            None => with_deadline(Some(timeout), wait).await.ok_or(RequestError::NotProposed),
+        }
+    }
+
+    /// Runs the reads of a write against the local state, and returns their cost.
+    async fn measure(
+        &self,
+        mut reads: Vec<RangeRequest>,
+    ) -> Result<(u64, Option<Permit>), RequestError> {
+        // A client must not learn the size of what it may not read.
+        let keyspace = &self.services.member().keyspace;
+        let credentials = crate::policy::credentials(self.headers, self.extensions);
+        let keep_permitted = |state: &AuthState, identity: Option<&Identity>| {
+            state.check_authenticated(identity)?;
+            reads.retain(|read| {
+                read.count_only || state.check_range(identity, &read.key, &read.range_end).is_ok()
+            });
+            Ok(())
+        };
+        if keyspace.authorize(&credentials, keep_permitted).await.is_err() {
+            // Applying the write reports this.
+            return Ok((0, None));
+        }
+
+        let is_point = matches!(&reads[..], [read] if read.range_end.is_empty());
+        let kind = if is_point { ReadKind::Point } else { ReadKind::Range };
+        let reader = keyspace.reader();
+        let preview = self.read(kind, move |budget: &ReadBudget<'_>| {
+            let keys = reader.try_preview(&reads, budget)?;
+            Ok(keys.map(|keys| keys / KEYS_PER_COST + budget.retained_bytes() / BYTES_PER_COST))
+        });
+
+        preview.await
+    }
+}
+
+/// An admitted write. Call [`InFlight::finish`] when its proposal has ended.
+pub(crate) struct InFlight {
+    services: Services,
+    permit: Option<Permit>,
+    admitted: Instant,
+}
+
+impl InFlight {
+    /// `was_applied` tells whether the write's latency says anything about the log.
+    pub fn finish(mut self, was_applied: bool) {
+        if was_applied {
+            observe(&self.services, self.admitted);
+        }
+        self.permit = None;
+    }
+}
+
+impl Drop for InFlight {
+    /// A cancelled write stays in the log, so it keeps its permit until the log has caught up.
+    /// Otherwise a client with short timeouts would never be throttled.
+    fn drop(&mut self) {
+        let (Some(permit), Ok(runtime)) =
+            (self.permit.take(), tokio::runtime::Handle::try_current())
+        else {
+            return;
+        };
+
+        let replication = Arc::clone(&self.services.member().replication);
+        runtime.spawn(async move {
+            // A follower's log may not have the write yet. An error is a timeout, or the shutdown.
+            if replication.catch_up_with_leader().await.is_ok()
+                && let Some(last) = replication.status().last_log
+            {
+                let _ = replication.wait_applied(last.index).await;
+            }
+            drop(permit);
+        });
+    }
+}
+
+fn observe(services: &Services, admitted: Instant) {
+    let throttle = services.throttle();
+    let pool = throttle.pool(Resource::Writes);
+    let usage = || (pool.capacity(), pool.has_waiters());
+
+    if let Some(limit) = throttle.write_limit.observe(admitted, Instant::now(), usage) {
+        pool.set_capacity(limit);
+    }
+}
+
+/// Adjusts the limit once for each round trip.
+pub(super) struct WriteLimit {
+    limit_max: u64,
+    state: Mutex<LimitState>,
+}
+
+struct LimitState {
+    /// The lowest latency since the last probe.
+    base_latency: Duration,
+    probed: Instant,
+    adjusted: Instant,
+}
+
+impl WriteLimit {
+    pub fn new(budget_bytes: u64) -> Self {
+        let now = Instant::now();
+        let state = LimitState { base_latency: Duration::MAX, probed: now, adjusted: now };
+        let limit_max = (budget_bytes / 16 / BYTES_PER_COST).max(LIMIT_MIN);
+        Self { limit_max, state: Mutex::new(state) }
+    }
+
+    /// Records an applied write, and returns the new limit if it is time to adjust it. `usage`
+    /// returns the current limit, and whether writes are waiting.
+    fn observe(
+        &self,
+        admitted: Instant,
+        now: Instant,
+        usage: impl FnOnce() -> (u64, bool),
+    ) -> Option<u64> {
+        let latency = now - admitted;
+        let mut state = self.state.lock();
+        state.base_latency = state.base_latency.min(latency);
+        // A write that was admitted before the last adjustment does not show its effect.
+        if admitted < state.adjusted {
+            return None;
+        }
+        state.adjusted = now;
+
+        // Under constant load, only a drained queue shows the latency without queueing.
+        if now - state.probed > PROBE_INTERVAL {
+            (state.base_latency, state.probed) = (latency, now);
+            return Some(LIMIT_MIN);
+        }
+
+        // With group commit, a write also waits for the group before its own.
+        let is_queueing = latency > 2 * state.base_latency + DELAY_TARGET;
+        match usage() {
+            (limit, _) if is_queueing => Some((limit / 2).max(LIMIT_MIN)),
+            (limit, true) => Some((limit * 2).min(self.limit_max)),
+            (_, false) => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Floods a log that applies 100 units per millisecond for ten minutes. Returns the highest
+    /// latency, and the share of the log's throughput that was used.
+    fn flood(base_latency: Duration) -> (Duration, f64) {
+        let limiter = WriteLimit::new(512 << 20);
+        let (start, duration) = (Instant::now(), Duration::from_secs(600));
+        let (mut now, mut limit, mut applied, mut slowest) = (start, LIMIT_MIN, 0, Duration::ZERO);
+
+        while now - start < duration {
+            let latency = base_latency.max(Duration::from_micros(limit * 10));
+            (applied, slowest) = (applied + limit, slowest.max(latency));
+            limit = limiter.observe(now, now + latency, || (limit, true)).unwrap_or(limit);
+            now += latency;
+        }
+        (slowest, applied as f64 / 100.0 / duration.as_millis() as f64)
+    }
+
+    #[tokio::test]
+    async fn a_flood_adds_little_delay_however_long_it_lasts() {
+        let (slowest, throughput) = flood(Duration::from_millis(1));
+        assert!(
+            slowest < Duration::from_millis(100) && throughput > 0.99,
+            "{slowest:?} {throughput}"
+        );
+    }
+
+    #[tokio::test]
+    async fn a_slow_link_is_no_reason_to_throttle() {
+        let (_, throughput) = flood(Duration::from_millis(100));
+        assert!(throughput > 0.95, "{throughput}");
+    }
+
+    #[test]
+    fn the_writes_of_kubernetes_need_no_preview() {
+        let operation = |request| vec![RequestOp { request: Some(request) }];
+        let get = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        let mut txn = TxnRequest {
+            success: operation(Request::RequestPut(PutRequest::default())),
+            failure: operation(Request::RequestRange(get.clone())),
+            ..TxnRequest::default()
+        };
+        assert!(WriteCost::of_txn(&txn).reads.is_empty());
+
+        txn.failure =
+            operation(Request::RequestRange(RangeRequest { range_end: "b".into(), ..get }));
+        assert_eq!(WriteCost::of_txn(&txn).reads.len(), 1);
+    }
+}
