@@ -18,8 +18,8 @@ use metastore_member::{Feature, LogObserver, Member, MemberOptions, StateMachine
 use metastore_options::{self as options, Config, Engine, FEATURE_GATES};
 use metastore_proto::LogIndex;
 use metastore_proto::internal::{Bootstrap, MemberRecord};
+use metastore_raft_client::{PendingRequests, Replication, ReplicationOptions};
 use metastore_raft_log::{LogIdentity, LogOptions, RaftLog, RealDisk};
-use metastore_replication::{PendingRequests, Replication, ReplicationOptions};
 use metastore_store::EngineError;
 use metastore_tokens::TokenProvider;
 use metastore_watch::HubOptions;

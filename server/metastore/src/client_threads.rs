@@ -10,7 +10,7 @@ use std::time::Duration;
 use metastore_grpc::Traffic;
 use metastore_grpc::connection::{ClientEndpoint, ConnectionContext, ConnectionOptions, serve};
 use metastore_network::sockets::{self, DetachedSocket, Socket};
-use metastore_replication::Mailbox;
+use metastore_raft_client::Mailbox;
 use metastore_telemetry::metrics::runtimes;
 use tokio::sync::{mpsc, watch};
 

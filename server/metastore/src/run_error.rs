@@ -2,7 +2,7 @@
 
 use metastore_consensus::StartError;
 use metastore_data_directory::repair::RepairError;
-use metastore_etcd_files::ImportError;
+use metastore_etcd_convert::ImportError;
 use metastore_network::tls::TlsError;
 use metastore_store::EngineError;
 use metastore_tokens::TokenOptionsError;

@@ -3,10 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use metastore_etcd_files::etcd_directory::EtcdDirectory;
-use metastore_etcd_files::etcd_messages::StoredMember;
-use metastore_etcd_files::etcd_output::{EtcdRestore, create_directory};
-use metastore_etcd_files::import::{ImportTarget, import};
+use metastore_etcd_convert::etcd_directory::EtcdDirectory;
+use metastore_etcd_convert::etcd_messages::StoredMember;
+use metastore_etcd_convert::etcd_output::{EtcdRestore, create_directory};
+use metastore_etcd_convert::import::{ImportTarget, import};
 
 use super::progress;
 use super::restore::{RestoredCluster, open_snapshot, reject_existing_directories};

@@ -1,6 +1,6 @@
 //! The key history in an etcd database file.
 
-use metastore_etcd_files::format::BoltFile;
+use metastore_etcd_convert::format::BoltFile;
 use metastore_revision_model::Revision;
 
 use super::Failure;

@@ -16,7 +16,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
-use metastore_etcd_files::export::{FileReceiver, export};
+use metastore_etcd_convert::export::{FileReceiver, export};
 use metastore_raft_log::LogPosition;
 use metastore_store::SharedEngine;
 use sha2::{Digest, Sha256};

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::path::Path;
 
-use metastore_etcd_files::format::BoltFile;
+use metastore_etcd_convert::format::BoltFile;
 use metastore_proto::{KeyValue, human_bytes};
 use metastore_revision_model::Revision;
 use prost::Message;

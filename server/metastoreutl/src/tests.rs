@@ -8,10 +8,10 @@ use metastore_consensus::state_machine::LogPosition;
 use metastore_data_directory::engines::EngineKind;
 use metastore_data_directory::identity::Identity;
 use metastore_data_directory::members::MemberList;
-use metastore_etcd_files::etcd_directory::seeds;
-use metastore_etcd_files::export::{FileReceiver, export};
-use metastore_etcd_files::format::BoltFile;
-use metastore_etcd_files::import::{ImportTarget, NewMember, RestoredAuth, auth_rows, import};
+use metastore_etcd_convert::etcd_directory::seeds;
+use metastore_etcd_convert::export::{FileReceiver, export};
+use metastore_etcd_convert::format::BoltFile;
+use metastore_etcd_convert::import::{ImportTarget, NewMember, RestoredAuth, auth_rows, import};
 use metastore_proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, LeaseCheckpoint, LeaseCheckpointRequest,
     LeaseGrantRequest, PutRequest,

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use metastore_etcd_files::etcd_members::read_members;
-use metastore_etcd_files::etcd_messages::StoredLease;
-use metastore_etcd_files::format::digest::DigestCheck;
-use metastore_etcd_files::format::{BoltFile, digest};
+use metastore_etcd_convert::etcd_members::read_members;
+use metastore_etcd_convert::etcd_messages::StoredLease;
+use metastore_etcd_convert::format::digest::DigestCheck;
+use metastore_etcd_convert::format::{BoltFile, digest};
 use metastore_proto::internal::{Command, MembershipCommand};
 use metastore_proto::{KeyValue, LogIndex, Term, authpb, peer};
 use metastore_revision_model::{Revision, RevisionRecord};

@@ -4,8 +4,8 @@
 
 use std::ops::ControlFlow;
 
-use metastore_etcd_files::format::BoltFile;
-use metastore_etcd_files::format::etcd_log::EtcdLog;
+use metastore_etcd_convert::format::BoltFile;
+use metastore_etcd_convert::format::etcd_log::EtcdLog;
 
 /// The layout of bbolt's meta pages: content offset, checksummed length, and the offset of the second page.
 const META_OFFSET: usize = 16;

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use metastore_etcd_files::export::{FileReceiver, export};
+use metastore_etcd_convert::export::{FileReceiver, export};
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::SnapshotResponse;
 use metastore_proto::human_bytes;

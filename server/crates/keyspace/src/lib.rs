@@ -34,7 +34,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::internal::command::Request;
 use metastore_proto::{MemberId, RequestError};
-use metastore_replication::{APPLY_BACKLOG_ENTRIES_MAX, Replication};
+use metastore_raft_client::{APPLY_BACKLOG_ENTRIES_MAX, Replication};
 use metastore_store::{CommandResponse, HashKv, MirrorError, Reader};
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{self, METRICS};

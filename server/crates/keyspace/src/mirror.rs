@@ -22,7 +22,7 @@ use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{CutoverStep, MirrorBatch, MirrorHealth, MirrorState};
 use metastore_proto::{LogIndex, MemberId, RequestError, Term};
-use metastore_replication::LEADERLESS_ELECTIONS_MAX;
+use metastore_raft_client::LEADERLESS_ELECTIONS_MAX;
 use metastore_store::engine::{EngineError, Table};
 use metastore_store::{Applier, Reader};
 use parking_lot::Mutex;

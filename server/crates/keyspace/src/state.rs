@@ -9,7 +9,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::{Command, MirrorBatch};
 use metastore_proto::{LogIndex, Term};
-use metastore_replication::PendingRequests;
+use metastore_raft_client::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine};
 use metastore_store::{Applier, Committed, LeaseChange, ReadError, Reader, StoreOptions};
 use metastore_telemetry::metrics::METRICS;

@@ -22,7 +22,7 @@ use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{AlarmType, HashKvResponse};
 use metastore_proto::peer::PeerHashKvRequest;
 use metastore_proto::{MemberId, RequestError};
-use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
+use metastore_raft_client::{LeaderCallError, PeerCall, PeerResponse};
 use metastore_store::HashKv;
 use metastore_telemetry::metrics::METRICS;
 use prost::Message;

@@ -11,7 +11,7 @@ use metastore_consensus::StorageHealth;
 use metastore_consensus::state_machine::StateMachine as _;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::{MemberId, RequestError};
-use metastore_replication::PeerCall;
+use metastore_raft_client::PeerCall;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::METRICS;
 use metastore_telemetry::recent::event;

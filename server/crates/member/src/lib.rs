@@ -38,7 +38,7 @@ use metastore_keyspace::{DEFAULT_KEYSPACE, Keyspace};
 use metastore_proto::RequestError;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::internal::command::Request;
-use metastore_replication::{APPLY_BACKLOG_ENTRIES_MAX, PendingRequests, Replication};
+use metastore_raft_client::{APPLY_BACKLOG_ENTRIES_MAX, PendingRequests, Replication};
 use metastore_telemetry::metrics::{METRICS, request_kind};
 use tokio::time::Instant;
 

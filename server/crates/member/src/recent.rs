@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use metastore_proto::internal::MemberRecord;
 use metastore_proto::version;
-use metastore_replication::PeerCall;
+use metastore_raft_client::PeerCall;
 use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, process};

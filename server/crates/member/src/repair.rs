@@ -23,8 +23,8 @@ use metastore_data_directory::repair_rule::{
 };
 use metastore_proto::MemberId;
 use metastore_proto::storage_status::is_intact;
+use metastore_raft_client::PeerCall;
 use metastore_raft_log::RaftLog;
-use metastore_replication::PeerCall;
 use tokio::time::{Instant, sleep};
 
 use crate::reserve::HEADROOM_BYTES;

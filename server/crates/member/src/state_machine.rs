@@ -21,7 +21,7 @@ use metastore_proto::MemberId;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{Command, MemberRecord, MembershipCommand, cutover_step};
-use metastore_replication::PendingRequests;
+use metastore_raft_client::PendingRequests;
 use metastore_store::engine::{EngineError, SharedEngine, Table};
 use metastore_telemetry::metrics::{self, METRICS};
 use parking_lot::Mutex;

@@ -8,7 +8,7 @@ use metastore_keyspace::mirror::ENDPOINT_PROBLEM_PREFIX;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::etcdserverpb::{DowngradeInfo, StatusResponse};
 use metastore_proto::{MemberId, RequestError, version};
-use metastore_replication::PeerCall;
+use metastore_raft_client::PeerCall;
 
 use crate::Member;
 

@@ -16,7 +16,7 @@ use metastore_proto::internal::cutover_step::Step;
 use metastore_proto::internal::mirror_state::Stage;
 use metastore_proto::internal::{Bootstrap, CutoverStep, MemberPublish};
 use metastore_proto::{RequestError, Term};
-use metastore_replication::peer_health;
+use metastore_raft_client::peer_health;
 use metastore_store::EngineError;
 use metastore_telemetry::log::Level;
 use metastore_telemetry::metrics::{METRICS, process};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use metastore_lease::{LeaseError, RemainingTime, Renewal};
 use metastore_proto::internal::{Command, LeaseRevokeCommand, command::Request};
 use metastore_proto::{LeaseId, Term};
-use metastore_replication::{Consensus, ReadIndexError};
+use metastore_raft_client::{Consensus, ReadIndexError};
 use prost::Message;
 
 use super::LeaseManager;

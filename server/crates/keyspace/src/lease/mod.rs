@@ -15,7 +15,7 @@ use metastore_proto::etcdserverpb::{
 };
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest};
 use metastore_proto::{LeaseId, RequestError};
-use metastore_replication::{LeaderCallError, LeaderOnlyHandler};
+use metastore_raft_client::{LeaderCallError, LeaderOnlyHandler};
 
 use crate::auth::Credentials;
 use crate::{DEFAULT_KEYSPACE, Keyspace};

@@ -15,7 +15,7 @@ use metastore_proto::internal::{
     MemberRecord, MemberUpdate, MembershipCommand, command::Request, membership_command::Change,
 };
 use metastore_proto::{MemberId, RequestError};
-use metastore_replication::{
+use metastore_raft_client::{
     APPLY_BACKLOG_ENTRIES_MAX, LeaderCallError, LeaderOnlyHandler, PeerCall,
 };
 use metastore_telemetry::log::Level;

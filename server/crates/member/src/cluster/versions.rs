@@ -14,7 +14,7 @@ use metastore_proto::internal::command::Request;
 use metastore_proto::internal::{ClusterVersionSet, DowngradeInfoSet};
 use metastore_proto::version::Version;
 use metastore_proto::{RequestError, version};
-use metastore_replication::PeerCall;
+use metastore_raft_client::PeerCall;
 
 use crate::Member;
 

@@ -12,7 +12,7 @@ use metastore_data_directory::identity::SeedMember;
 use metastore_network::ListenUrl;
 use metastore_proto::error_text::EtcdError;
 use metastore_proto::{MemberId, RequestError};
-use metastore_replication::{LeaderCallError, PeerCall, PeerResponse};
+use metastore_raft_client::{LeaderCallError, PeerCall, PeerResponse};
 use prost::Message;
 
 use self::transport::peer_address;

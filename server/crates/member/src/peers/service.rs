@@ -10,7 +10,7 @@ use metastore_network::stream::{BoxedStream, PeekedStream};
 use metastore_proto::internal::MembershipCommand;
 use metastore_proto::peer::{LeaseRenewRequest, LeaseTtlRequest, PeerHashKvRequest};
 use metastore_proto::{LogIndex, MemberId, version};
-use metastore_replication::{
+use metastore_raft_client::{
     LeaderCallError, LeaderOnlyHandler, LeaderOnlyRequest, PeerCall, PeerResponse, ProposeResponse,
     decode_proposal,
 };

@@ -99,7 +99,7 @@ pub struct ImportTarget<'a> {
 /// Builds the member's directory from the database. `progress` receives the bytes copied since its last call.
 ///
 /// ```no_run
-/// # use metastore_etcd_files::{ImportError, etcd_directory::EtcdDirectory, import::{ImportTarget, import}};
+/// # use metastore_etcd_convert::{ImportError, etcd_directory::EtcdDirectory, import::{ImportTarget, import}};
 /// # fn example(etcd: &EtcdDirectory, target: &ImportTarget<'_>) -> Result<(), ImportError> {
 /// let (database, member) = etcd.read(2)?;
 /// import(&database, &member, target, &mut |_bytes| {})?;

@@ -63,7 +63,7 @@ pub struct ReplicationOptions {
 ///
 /// # Examples
 /// ```no_run
-/// # async fn example(replication: &metastore_replication::Replication) -> Result<(), metastore_proto::RequestError> {
+/// # async fn example(replication: &metastore_raft_client::Replication) -> Result<(), metastore_proto::RequestError> {
 /// replication.linearize().await?;
 /// // A local read now sees every write that was acknowledged before the call.
 /// # Ok(()) }
